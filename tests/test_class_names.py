@@ -11,6 +11,8 @@ from collections import defaultdict
 from functools import cache
 from pathlib import Path
 
+import pytest
+
 import coord
 from coord import errors, testing
 from docs.make.api import named_types
@@ -60,11 +62,13 @@ def as_lines(pairs):
     return "\n".join(" ".join((owner, *names)) for owner, names in rows.items())
 
 
+@pytest.mark.slow
 def test_no_name_is_gone():
     gone = as_lines(recorded() - offered())
     assert not gone, f"programs may use these names, so bring them back:\n{gone}"
 
 
+@pytest.mark.slow
 def test_each_new_name_is_declared():
     new = as_lines(offered() - recorded())
     assert not new, f"give these names an underscore, or add them to the end of class_names.txt:\n{new}"

@@ -155,6 +155,7 @@ def fail() -> None:
     raise caused(Odd(3, who="a worker"), FailsToUnpickle(1, 2))
 
 
+@pytest.mark.slow
 def test_an_error_of_a_worker_process_reaches_its_parent() -> None:
     with ProcessPoolExecutor(1, mp_context=get_context("spawn")) as pool:
         with pytest.raises(LockTimeout, match="a worker waited 3 s") as caught:

@@ -67,6 +67,7 @@ def test_the_entry_points_stay():
     assert points["pytest11", "coord.testing.pytest_plugin"].load()
 
 
+@pytest.mark.slow
 def test_a_pickle_finds_each_class_by_its_old_path_in_a_new_process():
     pickles = [b"c%b\n." % line[0].replace(":", "\n").encode() for line in PYTHON if ":" in line[0]]
     program = f"import pickle; print(*(pickle.loads(one).__name__ for one in {pickles}))"

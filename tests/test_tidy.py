@@ -13,6 +13,7 @@ from collections.abc import Iterable, Iterator
 from graphlib import TopologicalSorter
 from pathlib import Path
 
+import pytest
 from attrs import field, fields, frozen
 
 from coord.observe.events import CATALOGUE
@@ -354,6 +355,7 @@ def test_importing_the_client_loads_nothing_of_the_server() -> None:
     assert not loaded & {"lmdb", "structlog", "orjson", "click"}
 
 
+@pytest.mark.slow
 def test_the_blocking_client_loads_no_trio() -> None:
     assert not loaded_by("import coord.client.sync.client") & {"trio", "lmdb", "structlog", "asyncio"}
     assert not loaded_by("import coord; coord.connect_sync") & {"trio", "lmdb", "structlog", "asyncio"}
@@ -370,6 +372,7 @@ def test_the_blocking_client_loads_no_trio() -> None:
     assert not loaded_by(statement) & {"trio", "lmdb", "structlog", "asyncio"}
 
 
+@pytest.mark.slow
 def test_a_client_on_trio_loads_no_asyncio() -> None:
     assert "asyncio" not in loaded_by("import coord.client.client")
 
@@ -379,6 +382,7 @@ def test_a_script_that_only_puts_and_gets_loads_no_recipes() -> None:
     assert not [name for name in loaded if name.startswith("coord.client.recipes.")]
 
 
+@pytest.mark.slow
 def test_a_node_starts_without_recipes_and_without_the_tools_that_repair_its_data() -> None:
     """It would keep them in memory for good."""
     commands = [f"coord.cli.commands.nodes.{name}" for name in ("serve", "etcd", "kubernetes")]
@@ -485,6 +489,7 @@ def test_only_the_plugin_knows_pytest() -> None:
     ]
 
 
+@pytest.mark.slow
 def test_cryptography_is_imported_lazily_and_only_by_the_certificate_tools() -> None:
     """cryptography is an extra, and slow to load: nodes, clients and other commands do without it."""
     users = {module.name for module in MODULES for _, name in imports(module) if name.startswith("cryptography")}
@@ -492,6 +497,7 @@ def test_cryptography_is_imported_lazily_and_only_by_the_certificate_tools() -> 
     assert "cryptography" not in loaded_by("import coord.cli.commands.users.cert")
 
 
+@pytest.mark.slow
 def test_the_plugin_costs_a_run_of_pytest_nothing_until_a_test_asks_for_a_cluster() -> None:
     loaded = loaded_by("import coord.testing.pytest_plugin")
     assert not loaded & {"trio", "lmdb", "structlog", "coord.client", "coord.node"}
@@ -552,6 +558,7 @@ def test_pure_cores_do_not_iterate_over_unsorted_sets() -> None:
     assert not wrong, "\n".join(wrong)
 
 
+@pytest.mark.slow
 def test_files_and_functions_are_within_their_size_limits() -> None:
     wrong = []
     for module in [*MODULES, *read_modules(ROOT / "simulators"), *read_modules(ROOT / "bench")]:
@@ -594,6 +601,7 @@ def matches_on_text(function: ast.AST) -> Iterator[ast.AST]:
                 yield node
 
 
+@pytest.mark.slow
 def test_only_classifiers_decide_by_the_text_of_an_error() -> None:
     """Two places that search a text come to disagree. Ask for `kind`, `cause` or `reason_code` instead."""
     wrong = {
@@ -629,12 +637,14 @@ def test_matches_on_the_text_of_an_error_are_found() -> None:
         assert list(matches_on_text(ast.parse(code))), code
 
 
+@pytest.mark.slow
 def test_the_source_has_no_markers_of_unfinished_work() -> None:
     words = re.compile(r"\b(TODO|FIXME|XXX|HACK)\b")
     wrong = [str(module.path.relative_to(ROOT)) for module in MODULES if words.search(module.text)]
     assert not wrong, "\n".join(wrong)
 
 
+@pytest.mark.slow
 def test_source_docs_and_names_of_tests_use_no_retired_word() -> None:
     texts = {module.path: module.text for module in MODULES}
     for page in [*ROOT.glob("*.md"), *ROOT.glob("docs/*.md"), *RULES.parent.glob("*.md")]:
@@ -654,6 +664,7 @@ def test_source_docs_and_names_of_tests_use_no_retired_word() -> None:
     assert not wrong, "\n".join(sorted(wrong))
 
 
+@pytest.mark.slow
 def test_no_module_is_dead() -> None:
     used = {"", "cli.main", "cli.__main__", "__main__"}
     for module in MODULES:
@@ -739,6 +750,7 @@ def citations(path: Path) -> set[str]:
     return found
 
 
+@pytest.mark.slow
 def test_every_rule_that_is_cited_is_on_the_page_of_rules() -> None:
     known = set(re.findall(r"^### ([^:]+):", RULES.read_text(encoding="utf-8"), re.MULTILINE))
     wrong = [

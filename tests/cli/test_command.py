@@ -79,6 +79,7 @@ def test_every_command_loads_and_is_listed() -> None:
         assert short.endswith(".")
 
 
+@pytest.mark.slow
 def test_every_help_has_all_that_is_needed() -> None:
     for path, command in commands():
         status, text, _ = coord(f"{path.removeprefix('coord')} --help")
@@ -327,6 +328,7 @@ def test_ctrl_c_ends_a_watch_as_a_signal_does(node: runners.Server) -> None:
         assert process.stderr.read() == b""
 
 
+@pytest.mark.slow
 def test_a_closed_output_pipe_is_no_error(node: runners.Server) -> None:
     environ = environ_of(node)
     for number in range(3):
@@ -367,6 +369,7 @@ def test_get_is_cheap(node: runners.Server, tmp_path: Path) -> None:
     assert dearness <= GET_COST_MAX, (get, plain)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("command", ["get a", "put a b", "del a", "watch a", "txn", "lease list", "endpoint status"])
 def test_client_commands_load_neither_trio_nor_the_server(command: str) -> None:
     script = (
@@ -409,6 +412,7 @@ def test_every_abbreviation_of_a_release_still_works():
             assert (found and found.name == name) or (words, name[:length]) == ("queue put-back", "put"), name[:length]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("command", CLASSES_MAX)
 def test_commands_for_loops_load_little_and_skip_collections(node: runners.Server, command: str) -> None:
     script = """

@@ -136,6 +136,7 @@ def damaged_within_chunks(data: bytes, randomness: random.Random) -> bytes:
     return MAGIC + b"".join(struct.pack(">II", len(one), crc32c(one)) + one for one in map(encode, chunks))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_of_etcd", [False, True])
 def test_no_damage_of_a_snapshot_gives_a_traceback(tmp_path: Path, is_of_etcd: bool) -> None:
     file = make_snapshot(tmp_path)[0]

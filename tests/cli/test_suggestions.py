@@ -94,6 +94,7 @@ def test_nothing_is_suggested_for_what_is_no_word(word: str) -> None:
     assert suggest(word, "", list(COMMANDS)) == []
 
 
+@pytest.mark.slow
 def test_each_swap_of_two_letters_leads_to_its_command() -> None:
     for name in COMMANDS:
         for at in range(len(name) - 1):

@@ -4,7 +4,10 @@ import socket
 import subprocess
 import sys
 
+import pytest
 
+
+@pytest.mark.slow
 def test_a_dial_timeout_ends_the_wait_for_an_absent_cluster():
     with socket.socket() as absent:
         absent.bind(("127.0.0.1", 0))

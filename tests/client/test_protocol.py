@@ -102,6 +102,7 @@ JSON = st.recursive(
 )
 
 
+@pytest.mark.slow
 @given(st.binary(max_size=60) | JSON.map(encode))
 def test_malformed_input_is_always_a_protocol_violation(data: bytes) -> None:
     try:

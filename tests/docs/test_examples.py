@@ -174,6 +174,7 @@ def test_the_first_program_of_the_client_differs_only_by_what_its_page_says() ->
     assert (on_threads(third), on_asyncio(third)) == (first, second)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("command", README_COMMANDS)
 def test_a_command_line_runs_unchanged(command: str, access: Access) -> None:
     words = [sys.executable, "-m", "coord", *shlex.split(command)[1:]]

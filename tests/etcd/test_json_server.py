@@ -75,6 +75,7 @@ ANYTHING = st.recursive(
 )
 
 
+@pytest.mark.slow
 @given(st.sampled_from(sorted(MESSAGES)), ANYTHING)
 def test_any_json_decodes_or_raises_a_decode_error(name: str, value: object) -> None:
     with suppress(DecodeError):

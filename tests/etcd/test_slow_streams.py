@@ -215,6 +215,7 @@ def test_unread_streams_that_fill_the_buffer_are_ended() -> None:
     play(scenario)
 
 
+@pytest.mark.slow
 def test_progress_never_points_before_the_start_of_a_watch() -> None:
     """S40: Go's client would resume from there, and get events again."""
 

@@ -297,6 +297,7 @@ def test_a_transaction_that_reads_too_much_is_refused(heavy: Rig) -> None:
     assert peak_mib(refused()) < 8
 
 
+@pytest.mark.slow
 def test_a_transaction_that_reads_stays_at_its_revision(many_keys: Rig) -> None:
     compares = [EVERY_VALUE, [4, 0, b"k", LEASE, b"l"], [0, 0, b"new", 0], [3, 0, b"k02999", b"v"]]
     operations = [[RANGE, ALL], [RANGE, [*ALL, 0, 0, 0, 0, False, False, True]], [RANGE, [b"new"]]]

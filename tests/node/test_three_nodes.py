@@ -80,6 +80,7 @@ def test_many_frames_of_a_follower_travel_together() -> None:
     play_on_cluster(scenario)
 
 
+@pytest.mark.slow
 def test_a_killed_leader_is_replaced_at_once_and_no_write_is_lost() -> None:
     async def scenario(cluster: ClusterRig) -> None:
         for round_number in range(6):

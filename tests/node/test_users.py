@@ -137,6 +137,7 @@ def test_a_watch_ends_when_its_permission_is_revoked_and_others_continue() -> No
     play(scenario, host())
 
 
+@pytest.mark.slow
 def test_a_new_password_ends_the_logins_of_its_user_alone() -> None:
     async def scenario(machine: SimHost, node: Node) -> None:
         root = SimClient(node)
@@ -157,6 +158,7 @@ def test_a_new_password_ends_the_logins_of_its_user_alone() -> None:
     play(scenario, host())
 
 
+@pytest.mark.slow
 def test_clients_switch_to_a_new_password_one_by_one() -> None:
     async def scenario(machine: SimHost, node: Node) -> None:
         root = SimClient(node)
@@ -305,6 +307,7 @@ def test_a_known_password_needs_no_read_index() -> None:
     play(scenario, host())
 
 
+@pytest.mark.slow
 def test_guesses_count_also_if_there_is_no_capacity_to_hash_them(checked: list[str]) -> None:
     async def scenario(machine: SimHost, node: Node) -> None:
         await secure(SimClient(node))
@@ -423,6 +426,7 @@ def test_all_members_authorize_alike_and_forward_the_user() -> None:
     play_on_cluster(scenario, options=NEW)
 
 
+@pytest.mark.slow
 def test_a_revocation_takes_effect_at_all_members_within_a_second() -> None:
     async def scenario(cluster: ClusterRig) -> None:
         await until(lambda: all(node.machine.version > 1 for node in cluster.nodes.values()))
@@ -620,6 +624,7 @@ def test_the_audit_names_the_user_of_a_backup_or_a_membership_change() -> None:
     play(scenario, audited())
 
 
+@pytest.mark.slow
 def test_the_audit_says_how_each_order_has_ended() -> None:
     async def scenario(cluster: ClusterRig) -> None:
         await until(lambda: all(node.machine.version > 1 for node in cluster.nodes.values()))

@@ -100,6 +100,7 @@ def test_the_table_of_conditions_fits_the_catalogue() -> None:
         assert not spec.fields.keys() & {"began", *CATALOGUE["log.condition.ended"].fields}, name
 
 
+@pytest.mark.slow
 def test_memory_keeps_json_at_any_level_and_a_flood_pushes_out_only_itself() -> None:
     rig = Rig(level=Level.ERROR, console=True)
     rig.log("raft.election.won", votes=2, quorum=2)

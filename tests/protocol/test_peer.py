@@ -164,6 +164,7 @@ CHECKED = pytest.mark.parametrize(
 )
 
 
+@pytest.mark.slow
 @CHECKED
 def test_every_flipped_bit_is_noticed(data: bytes, read: Any) -> None:
     for bit in range(8 * len(data)):

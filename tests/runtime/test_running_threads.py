@@ -47,6 +47,7 @@ threading.Thread(target=use_openssl, daemon=True).start()
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("program", [CLOSED_CLIENT, OPEN_CLIENT, COMMAND], ids=["closed", "open", "command"])
 def test_the_exit_waits_for_a_thread_that_runs(program):
     with served() as (_, listener):

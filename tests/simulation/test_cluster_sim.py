@@ -52,6 +52,7 @@ def played(seed: int) -> Report:
     return run(seed, plan=plan(seed))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [seed if seed == 1 else pytest.param(seed, marks=pytest.mark.slow) for seed in SEEDS])
 def test_nothing_is_lost_and_every_reply_is_right(reports: Reports, seed: int) -> None:
     assert reports.of(played, seed).found == []

@@ -37,6 +37,7 @@ def test_a_bug_planted_in_the_protocol_is_found(fault: Fault) -> None:
     assert result.way
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("fault", [Fault.STALE_EVIDENCE, Fault.CONFIRMS_AT_ONCE, Fault.NEVER_COUNTS_AGAIN])
 def test_the_correct_protocol_passes_within_the_same_bounds(fault: Fault) -> None:
     result = search(FOUND[fault][0])

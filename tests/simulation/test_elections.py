@@ -119,6 +119,7 @@ def test_more_seeds(seed: int) -> None:
     elect(seed, faults=12)
 
 
+@pytest.mark.slow
 def test_a_paused_leader_is_replaced_and_stops_when_it_wakes() -> None:
     async def scenario(cluster: Cluster) -> None:
         log: list[str] = []

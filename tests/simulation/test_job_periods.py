@@ -47,6 +47,7 @@ async def come_late(dates, session, late_s, every=60):
     return await session.once("job", fail, every=every)
 
 
+@pytest.mark.slow
 @with_dates
 async def test_a_late_caller_is_refused_once_its_period_is_forgotten(client, session, dates):
     await run_periods(dates, session, 14)
@@ -91,6 +92,7 @@ async def test_a_single_node_refuses_a_host_that_is_behind_all_marks_of_an_older
         await dates.once(session, -180)
 
 
+@pytest.mark.slow
 @with_dates
 async def test_a_job_that_changes_to_a_longer_period_runs(client, session, dates):
     await run_periods(dates, session, 8)
@@ -104,6 +106,7 @@ async def test_a_job_that_changes_to_a_longer_period_runs(client, session, dates
     assert await client.get("job/once/forgotten/periods") is None
 
 
+@pytest.mark.slow
 @with_dates
 async def test_short_periods_push_out_no_long_one_that_lasts(client, session, dates):
     await run_periods(dates, session, 8)
@@ -130,6 +133,7 @@ async def test_a_long_period_of_an_older_release_counts_from_its_run(client, ses
     assert not await session.once("job", fail, every="1h")
 
 
+@pytest.mark.slow
 @with_dates
 async def test_a_host_that_is_ahead_does_not_move_the_bound(client, session, dates):
     await run_periods(dates, session, 4)
@@ -152,6 +156,7 @@ async def test_marks_stay_few_while_a_host_is_one_period_ahead(client, session, 
     assert len(await keys(client, "job/once/period/")) == 3
 
 
+@pytest.mark.slow
 @with_dates
 async def test_a_wrong_date_of_the_only_node_and_its_callers_stops_no_job(client, session, dates):
     await run_periods(dates, session, 2)

@@ -172,6 +172,7 @@ def test_a_wrong_date_on_a_members_host_skips_and_repeats_no_period(monkeypatch,
     play(scenario)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("wrong_by_s", [60, -60])
 def test_a_member_that_comes_back_settles_whether_a_run_was_early(monkeypatch, wrong_by_s):
     async def scenario(cluster):

@@ -76,6 +76,7 @@ async def set_version(site: Site, version: int, at: str = "n1") -> None:
     await trio.sleep(2)
 
 
+@pytest.mark.slow
 def test_the_later_firing_of_a_changed_schedule_is_refused_too(monkeypatch):
     old = "0 11 * * *"
     new = "0 13 * * *"
@@ -95,6 +96,7 @@ def test_the_later_firing_of_a_changed_schedule_is_refused_too(monkeypatch):
     play(scenario)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("version", [4, 5, 6])
 def test_the_period_of_a_restore_runs_only_on_purpose_and_the_next_one_as_usual(monkeypatch, version):
     async def scenario(site):
@@ -110,6 +112,7 @@ def test_the_period_of_a_restore_runs_only_on_purpose_and_the_next_one_as_usual(
     play(scenario)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("version", [5, 6])
 def test_members_that_join_know_the_time_also_through_changes_of_the_version(monkeypatch, version):
     async def scenario(site):
@@ -156,6 +159,7 @@ def test_the_clock_of_the_command_does_not_count(monkeypatch, ahead_s):
     play(scenario)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_corrected", [False, True])
 @pytest.mark.parametrize("ahead_s", [YEAR_S, -YEAR_S])
 def test_a_wrong_clock_of_the_node_repeats_nothing_and_costs_one_period_at_most(monkeypatch, ahead_s, is_corrected):
@@ -186,6 +190,7 @@ def test_a_recovery_that_reads_no_clock_for_its_revision_has_a_time_too(monkeypa
     play(scenario)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("version", [5, 6])
 def test_a_resumed_cluster_refuses_what_the_other_one_may_have_run(monkeypatch, version):
     async def scenario(site):

@@ -112,6 +112,7 @@ def test_a_view_in_the_minority_says_that_it_is_stale_and_fails_over() -> None:
     play(scenario)
 
 
+@pytest.mark.slow
 def test_a_paused_service_is_registered_again() -> None:
     async def scenario(cluster: Cluster) -> None:
         ended: list[str] = []
@@ -137,6 +138,7 @@ def test_a_paused_service_is_registered_again() -> None:
     play(scenario)
 
 
+@pytest.mark.slow
 def test_a_view_survives_compaction_while_it_was_cut_off() -> None:
     async def scenario(cluster: Cluster) -> None:
         async with cluster.client("looker") as client, cluster.client("me") as mine, client.discover("api") as api:

@@ -107,6 +107,7 @@ def test_a_mount_that_follows_no_links_keeps_the_table(
     assert sorted(path.name for path in directory.iterdir()) == ["data.mdb", "lock.mdb"]
 
 
+@pytest.mark.slow
 def test_a_second_process_is_refused_also_after_a_repack_and_a_switch(open_lmdb: Open, directory: Path) -> None:
     store = make_sparse(open_lmdb())
     assert any(list(steps(store)))

@@ -84,6 +84,7 @@ def spills(store: Store, machine: StateMachine, entry: bytes) -> Iterator[Any]:
     machine.finish(2, 1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("entry", ENTRIES.values(), ids=ENTRIES)
 def test_memory_and_transactions_stay_small(entry: bytes, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     store, machine = opened(tmp_path)
@@ -108,6 +109,7 @@ def test_memory_and_transactions_stay_small(entry: bytes, tmp_path: Path, monkey
         assert events == list(machine.history(len(KEYS) + 2, machine.revision))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("entry", ENTRIES.values(), ids=ENTRIES)
 def test_neither_a_snapshot_nor_a_restart_finds_half_an_entry(entry: bytes, tmp_path: Path) -> None:
     store, machine = opened(tmp_path)

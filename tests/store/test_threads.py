@@ -53,6 +53,7 @@ def read_all(store: Store, first: int, last: int) -> None:
         assert store.read(revision, 0) == record(revision)
 
 
+@pytest.mark.slow
 def test_reads_are_right_while_the_store_thread_works(open_lmdb: Open) -> None:
     store = open_lmdb()
     # The cache would hide errors of the overlay and the disk.

@@ -132,6 +132,7 @@ def test_an_isolated_member_campaigns_without_raising_its_term() -> None:
     play(scenario)
 
 
+@pytest.mark.slow
 def test_a_power_failure_of_all_members_loses_nothing_acknowledged() -> None:
     async def scenario(cluster: Cluster) -> None:
         for place in range(5):
@@ -146,6 +147,7 @@ def test_a_power_failure_of_all_members_loses_nothing_acknowledged() -> None:
     play(scenario)
 
 
+@pytest.mark.slow
 def test_a_member_that_was_down_for_long_gets_a_snapshot() -> None:
     async def scenario(cluster: Cluster) -> None:
         leader, one, other = await others(cluster)

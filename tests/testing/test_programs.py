@@ -189,6 +189,7 @@ def test_a_delay_is_as_long_as_asked_for() -> None:
     play(scenario)
 
 
+@pytest.mark.slow
 def test_a_partition_applies_to_programs_too() -> None:
     async def scenario(cluster: Cluster) -> None:
         leader, one, other = await others(cluster)
@@ -218,6 +219,7 @@ def test_a_partition_applies_to_programs_too() -> None:
 
 
 # The standby has been idle for 3 s when the pause begins, and that counts as silence too.
+@pytest.mark.slow
 @pytest.mark.parametrize("pause_s", [0.5, PING_TIMEOUT_S - 3.5])
 def test_a_paused_program_takes_no_step_and_resumes_on_the_same_links(pause_s: float) -> None:
     async def scenario(cluster: Cluster) -> None:

@@ -67,6 +67,7 @@ async def test_it(coord_cluster, coord_seed):
     run(pytester, test).assert_outcomes(failed=1)
 
 
+@pytest.mark.slow
 def test_the_same_seed_gives_the_same_test_run(pytester: pytest.Pytester) -> None:
     test = """
 async def test_it(coord_cluster):
@@ -80,6 +81,7 @@ async def test_it(coord_cluster):
     assert took[0] == took[1] != took[2]
 
 
+@pytest.mark.slow
 def test_a_test_that_waits_forever_fails_in_virtual_time(pytester: pytest.Pytester) -> None:
     result = run(
         pytester,

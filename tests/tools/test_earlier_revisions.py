@@ -48,6 +48,7 @@ def jump(rig: Rig, revision: int) -> Rig:
     return rig
 
 
+@pytest.mark.slow
 def test_an_earlier_floor_counts_after_its_data_are_deleted(backup: Path, capfd: pytest.CaptureFixture[str]) -> None:
     first = restored(backup, f"--bump-revision={AHEAD}")
     assert restored(backup) == first + JUMP < 10**14
@@ -88,6 +89,7 @@ def test_the_lineage_of_old_data_counts(backup: Path, tmp_path: Path, place: str
     assert revision_of(data) == AHEAD + JUMP
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("gone", ["data", ".data.coord-floor"])
 def test_a_whole_dir_that_was_moved_aside_counts(backup: Path, tmp_path: Path, gone: str) -> None:
     first = restored(backup, f"--bump-revision={AHEAD}")
@@ -98,6 +100,7 @@ def test_a_whole_dir_that_was_moved_aside_counts(backup: Path, tmp_path: Path, g
     assert restored(backup) == first + JUMP
 
 
+@pytest.mark.slow
 def test_a_recovery_goes_above_a_restore_and_leaves_its_floor_too(backup: Path, tmp_path: Path) -> None:
     first = restored(backup, f"--bump-revision={AHEAD}")
     data = tmp_path / "host" / "survivor"
@@ -116,6 +119,7 @@ def test_what_cannot_be_read_is_passed_over(backup: Path, tmp_path: Path) -> Non
     assert restored(backup) < 10**14
 
 
+@pytest.mark.slow
 def test_only_a_backup_from_before_version_6_gets_the_hint_to_the_flag(
     backup: Path, tmp_path: Path, capfd: pytest.CaptureFixture[str]
 ) -> None:

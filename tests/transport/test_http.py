@@ -416,6 +416,7 @@ def test_routing_cancelled_at_any_step_leaks_nothing() -> None:
     run(main)
 
 
+@pytest.mark.slow
 @settings(max_examples=80, deadline=None)
 @given(st.binary(min_size=1, max_size=60) | st.text(max_size=30).map(str.encode), st.booleans())
 @example(b"PRI * HTTP/2.0", False)

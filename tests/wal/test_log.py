@@ -286,6 +286,7 @@ def test_jobs_run_in_the_order_planned(rig: Rig) -> None:
     second.run()
 
 
+@pytest.mark.slow
 def test_random_workloads_and_restarts_agree_with_the_model() -> None:
     for seed in range(60):
         rng = random.Random(seed)

@@ -39,6 +39,7 @@ class LaxDisk(SimDisk):
             super()._sync(operation, inode, blocks)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("bug", "after"),
     [
@@ -53,6 +54,7 @@ def test_a_forgotten_sync_is_caught(bug: str, after: str) -> None:
         check_all_crash_states(Rig(disk=LaxDisk(after)), random_states=10)
 
 
+@pytest.mark.slow
 def test_a_lax_disk_that_skips_no_sync_passes() -> None:
     assert check_all_crash_states(Rig(disk=LaxDisk("nothing")), random_states=0)
 
@@ -87,6 +89,7 @@ def test_releasing_the_segment_with_term_and_vote_is_caught(monkeypatch: pytest.
         check_all_crash_states(Rig(), random_states=0)
 
 
+@pytest.mark.slow
 def test_keeping_the_log_beside_a_snapshot_that_contradicts_it_is_caught(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(LogShape, "install", lambda _shape, _mark: True)
     with pytest.raises((AssertionError, DamageError, ValueError)):

@@ -82,6 +82,7 @@ def test_a_node_that_restarts_hashes_no_password_again(monkeypatch: pytest.Monke
     play(scenario, token_life_s=20.0)
 
 
+@pytest.mark.slow
 def test_a_client_whose_password_was_set_again_logs_in_again() -> None:
     async def scenario(cluster: Cluster, root: Client) -> None:
         async with cluster.client("c", user="1", password="old") as client:
@@ -102,6 +103,7 @@ def test_a_client_whose_password_was_set_again_logs_in_again() -> None:
     play(scenario)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("password", ["old", "new"])
 def test_a_call_waits_for_a_login_that_takes_seconds(password: str) -> None:
     async def scenario(cluster: Cluster, root: Client) -> None:

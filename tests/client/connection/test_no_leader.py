@@ -144,6 +144,7 @@ def test_a_client_of_a_node_without_a_cluster_waits_for_it_and_then_belongs_to_i
     run(test)
 
 
+@pytest.mark.slow
 def test_a_blocking_client_of_a_node_without_a_cluster_waits_for_it() -> None:
     with listening(FakeNode()) as (listener,), test_blocking.a_client(listener) as client:
         node = listener.node

@@ -59,6 +59,7 @@ def test_the_newest_members_stay_when_very_many_have_come_and_gone():
     assert [one.host for one in known.spares] == [f"n{number}" for number in range(99, 35, -1)]
 
 
+@pytest.mark.slow
 def test_no_beginning_of_a_file_replaces_the_last_good_profile(tmp_path):
     ca = Files(tmp_path).ca.read_text()
     file = opened(tmp_path / "p", evolve(ANN, cacert=ca))

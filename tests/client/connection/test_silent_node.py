@@ -125,6 +125,7 @@ def test_a_node_that_let_a_call_time_out_is_left_for_the_next_call() -> None:
     run(test)
 
 
+@pytest.mark.slow
 def test_the_blocking_client_leaves_a_node_that_let_a_call_time_out() -> None:
     with listening(FakeNode(), FakeNode()) as listeners:
         endpoints = [listener.endpoint for listener in listeners]
@@ -167,6 +168,7 @@ def test_a_watch_resumes_elsewhere_when_its_node_falls_silent() -> None:
     run(test)
 
 
+@pytest.mark.slow
 def test_the_blocking_client_retries_elsewhere_too() -> None:
     one = FakeNode()
     other = FakeNode()

@@ -146,6 +146,7 @@ USES: dict[str, Use] = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("use", USES.values(), ids=USES)
 def test_interrupting_recipes_leaves_nothing_in_a_session_that_stays_open(use: Use) -> None:
     """The session stays open, so the end of the block itself must remove the keys."""

@@ -92,6 +92,7 @@ def test_a_thread_that_is_slow_to_wait_gets_the_error_of_its_own_write(monkeypat
             client.put("k", b"")
 
 
+@pytest.mark.slow
 def test_an_elected_function_does_not_begin_again_on_a_closed_client():
     with served() as (_, listener), a_client(listener) as client:
 

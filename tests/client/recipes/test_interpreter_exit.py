@@ -57,6 +57,7 @@ WITHOUT_THREADS = {"put", "queue", "leave", "close"}
 NEEDS = "the program is ending: no thread runs any more"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("when", ["atexit", "thread", "destructor"])
 def test_nothing_waits_forever_while_a_program_ends(when: str) -> None:
     with served() as (_, listener):

@@ -385,6 +385,7 @@ def test_watches_resume_at_a_limit_after_a_restart_of_their_member(limit):
     play(scenario)
 
 
+@pytest.mark.slow
 def test_a_watch_that_a_full_member_refuses_resumes_at_another():
     async def scenario(team):
         cluster = team.cluster

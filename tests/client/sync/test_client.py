@@ -132,6 +132,7 @@ def test_a_write_is_applied_once_though_all_connections_have_just_broken() -> No
             assert client.put("k", b"v") == revision + 1
 
 
+@pytest.mark.slow
 def test_calls_go_on_at_another_endpoint() -> None:
     node = FakeNode()
     with listening(node, node) as (first, second), a_client(first, second) as client:
@@ -158,6 +159,7 @@ def test_without_exactly_once_a_write_on_a_lost_connection_has_an_unknown_outcom
         assert client.get("k") is not None
 
 
+@pytest.mark.slow
 def test_connection_failed_names_each_endpoint_and_its_reason() -> None:
     with listening(FakeNode()) as (listener,):
         gone = listener.endpoint
@@ -300,6 +302,7 @@ print(sorted(loaded & {"trio", "asyncio", "lmdb", "structlog", "click", "h11", "
 """
 
 
+@pytest.mark.slow
 def test_a_script_loads_nothing_of_trio_or_of_the_server() -> None:
     with listening(FakeNode()) as (listener,):
         listener.put(b"k", b"v")

@@ -91,6 +91,7 @@ print("ends", flush=True)
 """
 
 
+@pytest.mark.slow
 def test_a_client_that_was_never_closed_ends_with_its_program() -> None:
     with listening(FakeNode()) as (listener,):
         program = [sys.executable, "-c", PROGRAM, listener.endpoint]

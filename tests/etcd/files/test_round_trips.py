@@ -171,6 +171,7 @@ def test_a_real_etcd_writes_and_compacts_in_the_file(tmp_path: Path, count: int)
         node.cleanup()
 
 
+@pytest.mark.slow
 def test_a_restore_from_etcds_format_succeeds_the_cluster_that_wrote_it(tmp_path: Path) -> None:
     """S49: under `coord etcd`, all backups have that format."""
     native, rig = make_snapshot(tmp_path)

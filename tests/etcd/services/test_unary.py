@@ -142,6 +142,7 @@ def test_responses_have_no_header_where_etcds_have_none(channel: grpc.Channel, a
     assert channel.unary_unary("/etcdserverpb.Maintenance/Defragment")(b"", timeout=30) == b""
 
 
+@pytest.mark.slow
 def test_a_range_of_any_size_equals_its_pages(channel: grpc.Channel, ask: Ask) -> None:
     """Large ranges are read in pages, so that the node can do other work in between."""
     for at in range(0, 3000, 100):

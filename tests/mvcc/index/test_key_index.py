@@ -25,6 +25,7 @@ steps = st.lists(
 )
 
 
+@pytest.mark.slow
 @settings(max_examples=60, deadline=None, derandomize=True)
 @given(script=steps, start=st.integers(0, 1200))
 def test_ordered_keys_are_a_sorted_set(script: list[tuple[str, Any]], start: int) -> None:

@@ -9,6 +9,7 @@ from hypothesis import strategies as st
 from coord.mvcc.index.sorted_keys import BLOCK_KEYS_MAX, SortedKeys
 
 
+@pytest.mark.slow
 @given(st.integers(0, 5 * BLOCK_KEYS_MAX), st.integers(1, 4 * BLOCK_KEYS_MAX))
 def test_slice_is_full_wherever_it_starts(start: int, count: int) -> None:
     """Readers take a slice that is not full as the last one."""
@@ -55,6 +56,7 @@ def test_count_matches_the_keys_in_the_interval(names: set[bytes], intervals: li
         assert keys.count(start, end) == sum(start <= name and (end is None or name < end) for name in names)
 
 
+@pytest.mark.slow
 @given(
     st.sets(st.integers(0, 99), max_size=60),
     st.lists(st.tuples(st.integers(0, 99), st.integers(0, 99), st.integers(1, 5)), min_size=1, max_size=60),

@@ -23,6 +23,7 @@ def holds(key: bytes, start: bytes, end: bytes) -> bool:
     return key >= start and (end == b"\0" or key < end)
 
 
+@pytest.mark.slow
 @settings(max_examples=200, deadline=None, derandomize=True)
 @given(script=st.lists(st.tuples(st.booleans(), intervals(), st.integers(0, 100)), max_size=40))
 def test_matching_agrees_with_a_list_model(script: list[tuple[bool, tuple[bytes, bytes], int]]) -> None:

@@ -79,6 +79,7 @@ def listing(rig: Rig, model: Model, rng: random.Random, open_at: list[int]) -> I
     assert read("RangeResponse", message)[1:] == [[[*pair[:4], pair[5], pair[4]] for pair in pairs], *ending]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(2))
 def test_lists_beside_writes_and_compactions_are_those_of_the_model(seed: int) -> None:
     """Each member reads other ranges, and one restarts. So they have other runs and other blocks."""

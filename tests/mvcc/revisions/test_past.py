@@ -87,6 +87,7 @@ def test_times_outlive_a_restore(rig: Rig) -> None:
     assert decode(run(past.key_history(machine, b"k"))) == [[[[b"k", 2, 2, 1, 0, b"v"], T]], 0, 2 + JUMP]
 
 
+@pytest.mark.slow
 def test_the_table_is_bounded_compacted_and_the_same_after_restarts(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(times, "SPANS_MAX", 9)
     monkeypatch.setattr(times, "_ROW_SPANS", 4)

@@ -62,6 +62,7 @@ async def names(cluster, member, key):
     return (await ask(cluster, member, key))[0]
 
 
+@pytest.mark.slow
 def test_each_write_of_a_shared_entry_has_its_own_author():
     async def scenario(cluster):
         leader, follower, other = await others(cluster)
@@ -153,6 +154,7 @@ def test_only_the_newest_abandoned_entries_are_remembered_and_only_by_their_byte
     assert abandoned.take(3, b"entry"), "an entry that was taken still counts against the bound"
 
 
+@pytest.mark.slow
 def test_expiries_imports_and_own_writes_are_recorded_as_such_by_each_member():
     async def scenario(cluster):
         leader, follower, other = await others(cluster)

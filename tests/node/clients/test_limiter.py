@@ -141,6 +141,7 @@ def test_above_the_rate_requests_wait_and_are_then_refused_and_others_notice_not
     play(scenario, requests_per_s=20)
 
 
+@pytest.mark.slow
 def test_a_loop_is_slowed_to_the_rate_and_its_use_is_shown_without_names_in_the_metrics() -> None:
     async def scenario(team: Team) -> None:
         began = trio.current_time()
@@ -438,6 +439,7 @@ def test_a_refused_write_that_comes_again_soon_has_its_old_place(pause_s: float,
     play(scenario, write_bytes_per_s=1000)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("repeated", [100, 3000])
 def test_a_write_that_is_repeated_starves_no_loop_of_new_ones(repeated: int) -> None:
     async def scenario(team: Team) -> None:

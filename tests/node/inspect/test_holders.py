@@ -104,6 +104,7 @@ async def holder(cluster, hold, name="holder", **options):
         nursery.cancel_scope.cancel()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("way", WAYS)
 @pytest.mark.parametrize("kind", KINDS)
 def test_an_end_by_another_client_leaves_one_line_and_is_told_by_its_name(kind, way):
@@ -128,6 +129,7 @@ def test_an_end_by_another_client_leaves_one_line_and_is_told_by_its_name(kind, 
     play(scene)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", KINDS)
 def test_an_expiry_is_told_by_its_name(kind):
     async def scene(cluster):
@@ -261,6 +263,7 @@ def test_a_break_has_one_line_with_the_holder():
     play(scene)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("way", ["without a renewal", "revoked the lease", "deleted 400 keys", "broke the lock"])
 def test_each_of_the_many_locks_of_one_lease_is_named(way):
     names = [f"a/{number:03}" for number in range(400)]
@@ -316,6 +319,7 @@ def test_actions_are_changes_and_a_question_for_a_key_finds_its_range():
     play(scene)
 
 
+@pytest.mark.slow
 def test_a_habit_is_counted_and_silences_nobody():
     async def scene(cluster):
         async with cluster.client("cleaner") as cleaner, cluster.client("colleague") as other:
@@ -341,6 +345,7 @@ def test_a_habit_is_counted_and_silences_nobody():
     play(scene)
 
 
+@pytest.mark.slow
 def test_keys_that_expire_on_purpose_allege_nothing_and_leave_the_lines_of_locks():
     async def scene(cluster):
         client = etcd_client(cluster)
@@ -395,6 +400,7 @@ def test_the_audit_tells_each_delete_once_and_none_that_found_no_key():
     play(scene, is_audited=True)
 
 
+@pytest.mark.slow
 def test_without_a_line_the_answer_has_the_faults_and_what_the_logs_cannot_know():
     async def scene(cluster):
         cluster.partition(*([name] for name in cluster.names))

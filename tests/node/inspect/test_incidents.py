@@ -12,6 +12,7 @@ from coord.node.peers.fan_out import NO_LINK
 from coord.testing.cluster import open_cluster
 
 
+@pytest.mark.slow
 def test_a_dead_member_is_explained_and_a_second_request_searches_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
     searches = []
     find = Incidents._find

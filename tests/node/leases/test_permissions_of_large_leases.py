@@ -45,6 +45,7 @@ def checked_by_pass(node: Node, monkeypatch: pytest.MonkeyPatch) -> Counter[int]
     return checked
 
 
+@pytest.mark.slow
 def test_a_first_renewal_checks_the_keys_in_slices(monkeypatch: pytest.MonkeyPatch) -> None:
     async def scenario(machine: SimHost, node: Node) -> None:
         ann = await lease_with_keys(node, b"many/0")
@@ -56,6 +57,7 @@ def test_a_first_renewal_checks_the_keys_in_slices(monkeypatch: pytest.MonkeyPat
     play(scenario, host())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("asked", [(Method.LEASE_TIME_TO_LIVE, [5, True]), (Method.LEASE_LEASES, [])], ids=str)
 def test_read_permission_is_checked_in_slices(
     asked: tuple[Method, list[object]], monkeypatch: pytest.MonkeyPatch
@@ -74,6 +76,7 @@ def test_read_permission_is_checked_in_slices(
     play(scenario, host())
 
 
+@pytest.mark.slow
 def test_a_refused_renewal_is_checked_once_and_again_when_the_key_has_gone(monkeypatch: pytest.MonkeyPatch) -> None:
     async def scenario(machine: SimHost, node: Node) -> None:
         ann = await lease_with_keys(node, b"secret")

@@ -86,6 +86,7 @@ def test_a_checkpoint_of_the_old_leader_does_not_shorten_a_renewed_lease(
     play_on_cluster(scenario)
 
 
+@pytest.mark.slow
 def test_no_member_campaigns_while_a_membership_change_waits_behind_a_large_delete(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

@@ -41,6 +41,7 @@ def with_sessions(scenario):
     play(opened, size=1, founds_newest=True)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["x", "x/write", "x/read"])
 def test_a_later_kind_waits_until_the_earlier_one_is_released(name):
     async def scenario(client, one, other):
@@ -60,6 +61,7 @@ def test_a_later_kind_waits_until_the_earlier_one_is_released(name):
     with_sessions(scenario)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("below", ["x/y", "x/read", "x/write"])
 def test_a_name_below_another_is_another_lock(below):
     async def scenario(client, one, other):

@@ -79,6 +79,7 @@ def test_a_lease_is_kept_alive_through_a_follower_and_counts_down_there() -> Non
     play(scenario)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 def test_a_leader_change_never_shortens_a_lease(seed: int) -> None:
     """S23: the new leader counts the whole TTL. The clock of the former leader does not matter (P10)."""

@@ -243,6 +243,7 @@ def test_a_downgrade_works_until_the_upgrade_is_finished_and_is_then_refused() -
     play_on_cluster(scenario)
 
 
+@pytest.mark.slow
 def test_the_cluster_version_is_lowered_on_request_and_the_older_release_starts() -> None:
     async def scenario(cluster: ClusterRig) -> None:
         await cluster.client("n1").put(b"k", b"v")

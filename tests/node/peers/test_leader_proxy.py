@@ -269,6 +269,7 @@ def test_calls_are_bounded_by_bytes(monkeypatch: pytest.MonkeyPatch) -> None:
     rig.leader_proxy.forward(Request(Client(), 3, rig.now + 5, KEEP_ALIVE, leases))
 
 
+@pytest.mark.slow
 def test_timing_out_ten_thousand_calls_is_cheap() -> None:
     rig = Rig(leader_id=0)
     clients = [rig.ask(KEEP_ALIVE) for _ in range(10_000)]

@@ -56,6 +56,7 @@ def test_a_cluster_begins_and_fails_over_at_a_round_trip_of_a_second(
     play_on_cluster(scenario, start=(), auto_rejoin=auto_rejoin, options={"heartbeat_s": 1.0, "election_s": 10.0})
 
 
+@pytest.mark.slow
 def test_a_large_entry_on_narrow_links_costs_no_leader() -> None:
     async def scenario(cluster: ClusterRig) -> None:
         await cluster.leader()

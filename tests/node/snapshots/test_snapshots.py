@@ -520,6 +520,7 @@ def test_transfer_to_a_silent_member_times_out() -> None:
     play(scenario)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("cause", ["full", "fills up", "hung", "cut off"])
 def test_a_member_that_cannot_take_a_snapshot_costs_few_files_and_recovers_soon(cause: str) -> None:
     async def scenario(cluster: PeerCluster) -> None:
@@ -633,6 +634,7 @@ class CutShort:
         self.outcomes.append(await cancelled_at(self.step, lambda: self.taker.receive(link, sender)))
 
 
+@pytest.mark.slow
 def test_receiving_cancelled_at_any_step_leaves_nothing() -> None:
     async def scenario(cluster: PeerCluster) -> None:
         leader = await SnapshotMember.start(cluster, 1, entries=30, size=1_000)

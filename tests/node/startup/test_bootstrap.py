@@ -150,6 +150,7 @@ def test_another_incarnation_than_the_published_one_stays_blank() -> None:
     assert len(notified) == 1
 
 
+@pytest.mark.slow
 def test_blank_member_counts_in_no_quorum() -> None:
     """S1: one of three members starts late, after another has died. It must not vote in the dead one's place."""
 
@@ -170,6 +171,7 @@ def test_blank_member_counts_in_no_quorum() -> None:
     play_on_cluster(scenario, start=("n1", "n2"))
 
 
+@pytest.mark.slow
 def test_a_member_that_waits_says_so_again_before_the_log_ends_the_condition() -> None:
     async def scenario(cluster: ClusterRig) -> None:
         cluster.add_host("n4", (*NAMES, "n4"), is_existing=True)
@@ -205,6 +207,7 @@ def test_added_member_is_assigned_its_id_and_becomes_a_voter() -> None:
     play_on_cluster(scenario)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_leader", [True, False])
 def test_removed_member_ends_and_stays_out(is_leader: bool) -> None:
     async def scenario(cluster: ClusterRig) -> None:

@@ -249,6 +249,7 @@ def test_what_the_alarm_refuses_takes_no_space_in_the_log() -> None:
     play(scenario)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("left_bytes", [0, 100])
 def test_the_nospace_alarm_is_raised_while_the_log_still_has_space_for_it(left_bytes: int) -> None:
     """S16: the current segment has space for the alarm's entry, for deletes, and for whatever else frees space."""

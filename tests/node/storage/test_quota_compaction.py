@@ -36,6 +36,7 @@ def test_by_default_history_is_kept() -> None:
     play(scenario, SimHost(1, SimSettings(options={"quota_bytes": MIB})))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("small_keys", [0, 300])
 def test_only_the_oldest_history_goes_and_no_write_is_refused(small_keys: int) -> None:
     async def scenario(host: SimHost, node: Node) -> None:

@@ -12,6 +12,7 @@ from tests.node.cluster_rig import NAMES, ClusterRig, play_on_cluster, until
 PARTS = 40
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("killed", ["leader", "all"])
 def test_an_import_resumes_after_a_power_loss(killed: str) -> None:
     async def scenario(cluster: ClusterRig) -> None:

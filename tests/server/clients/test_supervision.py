@@ -53,11 +53,13 @@ async def fail_in(place: str, error: Exception) -> None:
         assert {line["error"] for line in made.log.of("client.connection.failed")} == {repr(error)}
 
 
+@pytest.mark.slow
 @everywhere
 def test_a_bug_ends_only_its_connection(place: str) -> None:
     trio.run(supervise, partial(fail_in, place, RuntimeError("a bug")))
 
 
+@pytest.mark.slow
 @everywhere
 def test_an_error_of_the_disk_ends_the_process(place: str) -> None:
     with pytest.raises(ExceptionGroup) as caught:

@@ -223,6 +223,7 @@ def test_a_replay_with_frequent_flushes_gives_the_same_state(
     assert state_after(moved(*made, RestorePoint(), tmp_path), tmp_path) == history.hashes[END]
 
 
+@pytest.mark.slow
 def test_a_revision_within_an_entry_is_a_state_too(history: History, made: tuple[Path, Path], tmp_path: Path) -> None:
     first = history.revisions[4]
     last = history.revisions[END]

@@ -75,6 +75,7 @@ def moments(history: History) -> Iterator[tuple[RestorePoint, list[bytes]]]:
         yield RestorePoint(time_ms=history.times[len(history.entries) + end] + 500), keys
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("end", [3, COMMITTED])
 def test_a_restore_point_keeps_the_part_of_an_import_that_was_written_by_then(
     history: History, tmp_path: Path, end: int

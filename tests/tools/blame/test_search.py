@@ -57,6 +57,7 @@ def now(found, about="lock", name=b"a"):
     return " ".join(Wording(Subject(about, name), b"", found).present())
 
 
+@pytest.mark.slow
 def test_the_present_has_what_coord_locks_knows_and_whether_the_connection_is_open():
     async def scene(cluster):
         async with cluster.client("tool") as tool:
@@ -141,6 +142,7 @@ def test_the_search_ends_at_its_bound_or_the_compaction_and_until_looks_further(
     play(scene)
 
 
+@pytest.mark.slow
 def test_a_user_is_answered_from_the_keys_that_it_may_read_without_a_refusal():
     async def scene(cluster):
         async with cluster.client("tool") as root:

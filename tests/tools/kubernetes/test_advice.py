@@ -51,6 +51,7 @@ def texts_of_a_node() -> Iterator[tuple[str, str]]:
             yield from ((place, text) for text in texts_of(file) if not text.startswith("it is etcd's"))
 
 
+@pytest.mark.slow
 def test_all_advice_for_hosts_is_replaced_and_each_replacement_is_needed() -> None:
     texts = list(texts_of_a_node())
     # The first is only put into the middle of other advice. The second tells what has happened.

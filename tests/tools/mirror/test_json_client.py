@@ -18,11 +18,13 @@ from coord.tools.mirror.json_client import PAGE_KEYS_MAX, MirrorError, PageSize,
 from simulators.fuzz.mirror import InMemory, try_compactions, try_pages
 
 
+@pytest.mark.slow
 def test_no_compaction_hides_a_delete() -> None:
     for seed in range(100):
         try_compactions(random.Random(seed))
 
 
+@pytest.mark.slow
 def test_pages_stay_small_and_shrink_after_a_timeout() -> None:
     for seed in range(6):
         try_pages(random.Random(seed))

@@ -352,6 +352,7 @@ async def test_records_are_built_once_for_each_change(coord_cluster, monkeypatch
             assert len(builds) == count
 
 
+@pytest.mark.slow
 @pytest.mark.coord_cluster(size=3)
 async def test_without_a_quorum_one_member_answers_but_proves_no_service_empty(coord_cluster):
     async with coord_cluster.client() as client:
@@ -370,6 +371,7 @@ async def test_without_a_quorum_one_member_answers_but_proves_no_service_empty(c
         assert (await answer("api"), await answer("none")) == (["10.0.0.1", "10.0.0.2"], "NXDOMAIN")
 
 
+@pytest.mark.slow
 @pytest.mark.coord_cluster(size=1)
 async def test_host_names_are_resolved_in_the_background(coord_cluster):
     resolver = Resolver(db="10.0.0.1", silent=None)
@@ -406,6 +408,7 @@ async def test_host_names_are_resolved_in_the_background(coord_cluster):
         assert await answer("web") == ["10.0.0.3"]
 
 
+@pytest.mark.slow
 @pytest.mark.coord_cluster(size=1)
 async def test_hosts_whose_name_server_is_silent_delay_no_other_host(coord_cluster):
     class Threaded(Resolver):

@@ -260,6 +260,7 @@ if sys.platform == "linux":
         assert {name: os.getxattr("file", name) for name in attributes} == attributes
 
 
+@pytest.mark.slow
 @pytest.mark.coord_cluster(size=1)
 async def test_reloads_keep_their_least_interval_and_the_last_change_is_not_lost(coord_cluster, tmp_path, monkeypatch):
     runs = []

@@ -58,6 +58,7 @@ def test_other_compressions_than_gzip_are_refused_as_etcd_refuses_them() -> None
     assert client.answers[unannounced].status == ("13", text)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("headers", "http_status", "status"),
     [
@@ -199,6 +200,7 @@ def test_idle_frames_are_bounded_between_answers_and_ticks(idle: Callable[[int],
     assert server.data_to_send() == []
 
 
+@pytest.mark.slow
 def test_a_flood_of_cancelled_calls_closes_the_connection() -> None:
     server = greeted(Http2Server())
     stream = 1

@@ -41,6 +41,7 @@ def failure(call: Callable[[], Any]) -> tuple[grpc.StatusCode, str]:
     return caught.value.code(), caught.value.details()
 
 
+@pytest.mark.slow
 def test_unary_calls_of_many_threads_share_a_connection() -> None:
     def use(channel: grpc.Channel, echo: Echo) -> None:
         call = channel.unary_unary("/test.Echo/Unary")

@@ -68,6 +68,7 @@ def saved_ca(stem: str = "ca") -> str:
     return key
 
 
+@pytest.mark.slow
 def test_a_backup_is_restored_once_and_with_the_newest_ca(
     init: Callable[..., int], backup: Path, starts: list[Host], capsys: Capture
 ) -> None:

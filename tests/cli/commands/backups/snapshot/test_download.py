@@ -66,6 +66,7 @@ def test_the_temporary_file_of_a_killed_save_is_reused(data: bytes, tmp_path: Pa
     assert list(tmp_path.iterdir()) == [path]
 
 
+@pytest.mark.slow
 def test_a_killed_save_leaves_the_backup_before_or_the_new_one(data: bytes, tmp_path: Path) -> None:
     path = tmp_path / "backup"
     before = b"the backup before"

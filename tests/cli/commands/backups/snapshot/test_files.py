@@ -73,6 +73,7 @@ def test_a_backup_is_restored_and_not_imported(tmp_path: Path, capfd: pytest.Cap
     assert "makes a new cluster: coord snapshot restore" in capfd.readouterr().err
 
 
+@pytest.mark.slow
 def test_etcds_flags_can_increase_the_revision_bump(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
     bump = 7 * 10**15
     file, rig = make_snapshot(tmp_path)
@@ -122,6 +123,7 @@ def test_an_export_reports_an_unwritable_destination(
     assert message in capfd.readouterr().err
 
 
+@pytest.mark.slow
 def test_a_killed_save_leaves_the_file_before_or_a_whole_one(tmp_path: Path) -> None:
     data = make_snapshot(tmp_path)[0].read_bytes()
     path = tmp_path / "saved"

@@ -94,6 +94,7 @@ def test_a_paused_holder_that_closes_at_once_reports_once(has_session: bool, is_
     play(test)
 
 
+@pytest.mark.slow
 def test_a_report_outlasts_an_outage_and_the_backlog_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(reports, "REPORTS_MAX", 2)
 

@@ -337,6 +337,7 @@ def test_a_closed_client_ends_its_sessions() -> None:
         session.close()
 
 
+@pytest.mark.slow
 def test_an_unanswered_renewal_does_not_delay_closing_the_client() -> None:
     clock = ManualClock()
     with served() as (node, listener):

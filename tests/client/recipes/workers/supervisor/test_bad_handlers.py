@@ -204,6 +204,7 @@ def test_work_that_costs_the_session_each_time_repeats_ever_later(kind, expected
     run_scenario(scenario)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("kind", "expected"), [("queue", [0, 7, 7, 11, 11]), ("job", [0, 2, 4, 8, 16, 32, 64, 128, 256, 512, 600])]
 )

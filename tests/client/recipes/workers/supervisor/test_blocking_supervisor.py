@@ -207,6 +207,7 @@ async def leaves_a_cancellation_behind():
     asyncio.get_running_loop().call_soon(asyncio.current_task().cancel)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("first", "set_aside"),
     [(catches_the_error_of_a_task_group, []), (cancels_its_task, [b"first"]), (leaves_a_cancellation_behind, [])],
