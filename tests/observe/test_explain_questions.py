@@ -136,9 +136,7 @@ def test_a_line_of_the_level_debug_is_no_action():
 def test_of_repeated_deletes_the_largest_and_the_newest_are_told():
     deleted = "client.keys.deleted", {"peer": "10.0.0.1", "keys": 2, "prefix": "a/", "revision": 5}
     _, explainer = explained(*[deleted] * 19, changed(deleted, keys=3), deleted)
-    assert explainer.changes[0].summary.endswith(
-        "In all, that happened 21 times, the last time at 2001-09-09T01:46:42Z."
-    )
+    assert "In all, that happened 21 times, the last time at 2001-09-09T01:46:42Z." in explainer.changes[0].summary
     assert re.findall(r"deleted (\d) keys", explainer.changes[0].summary) == ["3", "2"]
 
 

@@ -101,8 +101,8 @@ def test_repeated_deletes_are_one_incident_and_only_their_member_logs_them():
         assert sorted(lines.count(b"client.keys.deleted") for lines in logged) == [0, 0, 5]
 
     ((_, summary),) = play(scene, 3)
-    assert summary.endswith("1,200 keys with the prefix app/ (revision 2204). It was the largest of 5 such deletes, "
-                            "of 5,200 keys in all.")  # fmt: skip
+    assert "deleted 1,200 keys with the prefix app/ (revision 2204)." in summary
+    assert re.search(r"In all, that happened 5 times, the last time at \S+ That deleted 5,200 keys.$", summary)
 
 
 REVOKE = (Op.USER_REVOKE, ["ann", "app"])

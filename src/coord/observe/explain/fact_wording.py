@@ -56,7 +56,9 @@ def summary_of(facts: Facts) -> str:
         sentences += dict.fromkeys(chain.from_iterable(map(_details, losses, names)))
     if (count := len(facts.losses) + facts.omitted) > len(shown):
         last = show_second(facts.losses[-1].at_s)
-        sentences.append(f"In all, that happened {count:,} times, the last time at {last}.")
+        keys = 0 if facts.omitted else sum({one.revision: one.keys for one in facts.losses}.values())
+        total = f" That deleted {keys:,} keys." if keys and all(one.keys for one in facts.losses) else ""
+        sentences.append(f"In all, that happened {count:,} times, the last time at {last}.{total}")
     if is_long:
         sentences.append("The revision before each write has the last values.")
     if facts.older_summary:
