@@ -31,7 +31,7 @@ cluster: $(VENV)/.base ## run three nodes in this terminal, with keys to kill an
 	@exec $(BIN)/coord dev
 
 # Each test has one stage: see `stage_of` in tests/conftest.py.
-test: lint ## check every part: ruff, mypy and the quick tests, a real cluster among them (four to seven minutes)
+test: lint ## check every part: ruff, mypy and the quick tests, a real cluster among them (about six minutes)
 	@echo '== quick tests'
 	@$(PYTEST) --dist worksteal --stage=test </dev/null
 

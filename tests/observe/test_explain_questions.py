@@ -137,7 +137,7 @@ def test_of_repeated_deletes_the_largest_and_the_newest_are_told():
     deleted = "client.keys.deleted", {"peer": "10.0.0.1", "keys": 2, "prefix": "a/", "revision": 5}
     _, explainer = explained(*[deleted] * 19, changed(deleted, keys=3), deleted)
     assert "In all, that happened 21 times, the last time at 2001-09-09T01:46:42Z." in explainer.changes[0].summary
-    assert re.findall(r"deleted (\d) keys", explainer.changes[0].summary) == ["3", "2"]
+    assert re.findall(r"deleted (\d) keys with", explainer.changes[0].summary) == ["3", "2"]
 
 
 def delete_of(prefix, keys, revision):
@@ -167,7 +167,7 @@ def test_many_routine_ranges_do_not_hide_one_elsewhere():
     routine = [delete_of(f"tmp/{number}/", 9, number) for number in range(2, 30)]
     _, explainer = explained(delete_of("config/", 2, 1), *routine)
     assert [("config/" in one.summary, len(one.facts.losses)) for one in explainer.changes] == [(True, 1), (False, 28)]
-    assert explainer.changes[1].summary.count("deleted") == 3
+    assert explainer.changes[1].summary.count("with the prefix") == 3
 
 
 def test_changes_of_different_users_are_not_folded():
