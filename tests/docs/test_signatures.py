@@ -14,7 +14,7 @@ import pytest
 import coord
 from docs.make.api import fields, members, named_types
 
-OF_JSON = {"Instance.metadata", "InstanceStatus.metadata", "KeyValue.json", "to_json"}
+OF_JSON = {"Incident.facts", "Instance.metadata", "InstanceStatus.metadata", "KeyValue.json", "to_json"}
 """Besides arguments that are called `metadata`."""
 
 

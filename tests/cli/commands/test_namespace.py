@@ -148,7 +148,7 @@ def test_explain_tells_a_team_how_its_own_lock_was_lost(host, shop, capsys):
     until(lambda: "broke the lock shop/door" in shop("explain"), 60, each_s=0.3)
     printed = shop("explain", "--verbose")
     assert re.search(
-        r"(?s)^You see only.* The user root .* broke the lock shop/till.* applies lease_revoke.*Now: ", printed
+        r"(?s)^You see only.* \(user root\) at .* broke the lock shop/till.* applies lease_revoke.*Now: ", printed
     )
     assert "rival" not in printed
     (incident,) = json.loads(shop("explain", "--lock=till", "-w", "json"))["incidents"]
@@ -164,12 +164,13 @@ def test_explain_tells_a_team_how_its_own_lock_was_lost(host, shop, capsys):
 
 
 @pytest.mark.slow
-def test_the_revert_that_explain_advises_works_in_a_namespace(shop):
+def test_the_revision_that_explain_gives_has_the_last_value_in_a_namespace(shop):
     shop("put", "settings/a", "1")
     shop("del", "--prefix", "settings/")
-    advice = until(lambda: re.search(r"try 'coord (.*?)'", shop("explain", "--key=settings/")), 60, each_s=0.3)
-    shop(*advice[1].split(), "--yes")
-    assert shop("get", "settings/a", "--print-value-only").strip() == "1"
+    said = shop("explain", "--key=settings/")
+    revision = re.search(r"The last value is at revision (\d+)", said)[1]
+    assert shop("get", "settings/a", f"--rev={revision}", "--print-value-only").strip() == "1"
+    assert "revert" not in said
 
 
 @pytest.mark.slow
