@@ -62,9 +62,17 @@ def test_etcds_clients_have_their_names_also_on_a_shared_connection(node):
     assert history(node, "e/", "--prefix").count("from 127.0.0.1") == 7
 
 
+def lower(endpoints):
+    """Lower the cluster version, so that release 0.8 can start on the members' data."""
+    environ = clean_environ(COORD_ENDPOINTS=endpoints, COORD_COMMAND_TIMEOUT="60s")
+    status, _, stderr = run_here(["upgrade", "lower", "--to", "0.8"], environ)
+    assert status == 0, stderr
+
+
 def test_members_that_hang_or_run_0_8_are_named_and_keep_their_records(make_cluster, tmp_path):
     cluster = make_cluster()
     cluster.start()
+    lower(cluster.endpoints)
     asked = cluster[cluster.leader()]
     one, other = (cluster[name] for name in cluster.followers())
     for node in (asked, one, other):
@@ -100,6 +108,7 @@ def test_members_that_hang_or_run_0_8_are_named_and_keep_their_records(make_clus
 def test_older_data_under_a_newer_record_gives_no_wrong_author(node, tmp_path):
     """Release 0.8 makes the same revision again, with the same key and value, and a compaction drops its time."""
     node.start()
+    lower(node.endpoint)
     put(node, "kept", "ann")
     node.stop()
     shutil.copytree(node.data, tmp_path / "copy", ignore=shutil.ignore_patterns("authors"))

@@ -18,6 +18,7 @@ import coord
 from bench.launcher import START_TIMEOUT_S, STOP_TIMEOUT_S, free_port
 from coord.codec import encode
 from coord.limits import MIB
+from coord.protocol.features import NEWEST
 
 from .cluster import NodeProcess
 
@@ -57,9 +58,9 @@ def test_a_data_directory_of_another_member_cluster_or_release_is_refused(node: 
 
     identity = node.data / "identity"
     before = identity.read_bytes()
-    payload = encode([9, 7, "0.7", "whatever that release has"])
+    payload = encode([9, NEWEST + 1, "0.99", "whatever that release has"])
     identity.write_bytes(crc32c(payload).to_bytes(4, "big") + payload)
-    assert "it needs coord 0.7 or later: start that on it" in refusal(node)
+    assert "it needs coord 0.99 or later: start that on it" in refusal(node)
     identity.write_bytes(before[:-1])
     assert "is damaged" in refusal(node)
 

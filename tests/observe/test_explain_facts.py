@@ -4,7 +4,6 @@ import json
 
 import pytest
 
-from coord.codec import decode, encode
 from coord.observe.explain.event import show_time
 from coord.observe.explain.facts import Facts
 from coord.observe.explain.questions import Question
@@ -107,8 +106,7 @@ def test_holders_that_one_outage_has_hit_share_an_entry_even_if_their_ttls_diffe
 
 def test_the_facts_survive_the_wire_and_a_later_releases_fields():
     facts = answer(closed(95), at(100, EXPIRY), at(101, REPORT)).facts
-    exported = decode(encode(facts.exported()))
-    assert json.loads(json.dumps(exported)) == exported
+    exported = json.loads(json.dumps(facts.exported()))
     exported["losses"][0]["later"] = exported["later"] = {"field": 1}
     assert Facts.imported(exported) == facts
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Mapping
 from typing import Any
 
@@ -81,7 +82,16 @@ def request(
 
 def _response(header: Header, wire: Any) -> IncidentsResponse:
     found = [
-        Incident(kind, node, began, ended, summary, advice, [from_items(Evidence, *row) for row in evidence], *rest[:1])
+        Incident(
+            kind,
+            node,
+            began,
+            ended,
+            summary,
+            advice,
+            [from_items(Evidence, *row) for row in evidence],
+            *map(json.loads, rest[:1]),
+        )
         for kind, node, began, ended, summary, advice, evidence, *rest in wire[0]
     ]
     return from_items(IncidentsResponse, header, found, wire[1], {row[0]: row[1] for row in wire[2]}, *wire[3:])

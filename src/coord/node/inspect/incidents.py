@@ -7,6 +7,7 @@ part that they may see.
 
 from __future__ import annotations
 
+import json
 import re
 from collections.abc import Callable
 from functools import partial
@@ -271,7 +272,8 @@ def _to_wire(incident: Incident, has_evidence: bool) -> list[Any]:
         incident.advice,
         evidence,
         # The facts are for `coord explain`, which adds the store's history to them. It always asks for evidence.
-        *([incident.facts.exported()] if has_evidence and incident.facts else ()),
+        # They are JSON text, because the protocol has no maps, and some clients cannot decode one.
+        *([json.dumps(incident.facts.exported())] if has_evidence and incident.facts else ()),
     ]
 
 
