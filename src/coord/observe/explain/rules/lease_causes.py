@@ -126,14 +126,18 @@ def _lacking_lines(logs: Logs, faults: list[Finding], since_s: float, expiry: Ev
     """Return the voters whose logs do not cover the lease's countdown, and so could hide its cause."""
     leader = expiry.node
     names = [name for name in logs.voters(since_s) - {leader} if not logs.has_logged(name, 0, since_s)]
-    is_inherited = expiry.text("counted_from") != "renewal"
     if (
         not logs.coverage.has_no_gap(leader, since_s, expiry.at_s)
-        or (is_inherited and not logs.coverage.is_whole(leader, since_s - 1, expiry.at_s))
+        or (_is_inherited(expiry) and not logs.coverage.is_whole(leader, since_s - 1, expiry.at_s))
         or _follows_gap(logs, faults, expiry)
     ):
         names.append(leader)
     return tuple(sorted(names))
+
+
+def _is_inherited(expiry: Event) -> bool:
+    """Return True if the leader had taken over the expired lease, and never saw a renewal of that lease."""
+    return expiry.text("counted_from") != "renewal"
 
 
 def silent_since_s(logs: Logs, expiry: Event) -> float:
@@ -155,17 +159,16 @@ def silent_since_s(logs: Logs, expiry: Event) -> float:
 def _outage_s(logs: Logs, fault: Finding, interval: Interval, expiry: Event) -> float:
     """Return for how long this `interval` of a fault left the cluster unable to renew the expired lease."""
     since_s = silent_since_s(logs, expiry)
-    (began_s, ended_s) = interval
-    is_inherited = expiry.text("counted_from") != "renewal"
+    began_s, ended_s = interval
     # If the lease's last countdown began well after this fault ended, the lease survived the fault, which is then not
     # the cause of its expiry. Allow some slack, because a renewal that was queued in a socket is counted just after the
     # fault ends.
-    if since_s > ended_s + (_ELECTION_S if is_inherited else _QUEUED_S):
+    if since_s > ended_s + (_ELECTION_S if _is_inherited(expiry) else _QUEUED_S):
         return 0
     if fault.kind == "quorum_lost" or (fault.kind == "member_paused" and fault.away >= logs.voters(since_s)):
         return min(ended_s, expiry.at_s) - began_s
     terms = {one.term for one in fault.events + fault.elections if one.name in LEADER_KNOWN}
-    if is_inherited and expiry.term in terms:
+    if _is_inherited(expiry) and expiry.term in terms:
         # A long fault of one member can span several leaders, each of which served lease renewals.
         began_s = max(began_s, _last_led_s(logs, expiry, since_s))
         return (min(since_s, ended_s + TIMEOUT_S) if fault.is_repeated else since_s) - began_s
@@ -197,9 +200,7 @@ def _follows_gap(logs: Logs, faults: list[Finding], expiry: Event) -> bool:
 
     This applies only if that leader inherited the lease and never saw it renewed.
     """
-    if expiry.text("counted_from") == "renewal" or any(
-        one.node == expiry.node and not one.is_unwitnessed for one in faults
-    ):
+    if not _is_inherited(expiry) or any(one.node == expiry.node and not one.is_unwitnessed for one in faults):
         return False
     before = reversed(logs.named(STARTED, *LEADER_KNOWN, until_s=expiry.at_s))
     own = (one.name for one in before if one.node == expiry.node and (one.name == STARTED or one.term < expiry.term))
@@ -213,7 +214,7 @@ def _restore_before(logs: Logs, expiry: Event) -> Finding | None:
     since the restore.
     """
     restore = next((one for one in logs.findings if one.kind == RESTORED), None)
-    if restore is None or expiry.text("counted_from") == "renewal":
+    if restore is None or not _is_inherited(expiry):
         return None
     since_s = silent_since_s(logs, expiry)
     led_s = next((one.at_s for one in logs.named(*LEADER_KNOWN, since_s=restore.began_s)), restore.began_s)
@@ -279,7 +280,7 @@ def _refusals_before(logs: Logs, expiry: Event, since_s: float) -> list[Event]:
     missing permission counts, because a holder can recover from an expired token or a limit. A permission can be
     granted again too, so a refusal is ignored if any change of access follows it, or if the logs could hide one.
     """
-    if expiry.text("counted_from") == "renewal":
+    if not _is_inherited(expiry):
         return []
     first_s = since_s - expiry.number("ttl_s")
     changes = logs.named("client.access.changed", since_s=first_s, until_s=since_s)
