@@ -501,9 +501,9 @@ _warn("lease.mass.expired", "More leases expired than are logged one by one. `ho
       leases=INT, holders=INT, **LOSS_FIELDS, clients=TEXTS, silent_ms=FLOAT, counted_from=TEXT)
 _info("lease.batch.expired", "Leases expired. The leader proposes to delete their keys.", leases=INT)
 _info("lease.connection.closed",
-      "A connection closed while the node was not stopping. It had renewed these `leases`, or was granted them and "
-      "they have a lock or an instance. They still live, and the client may have reconnected. `user` is given if the "
-      "leases are those of a user of that connection.",
+      "A connection closed while the node was not stopping. Each of the `leases` was renewed over that connection, or "
+      "was granted over it and has a lock or an instance. The leases still live, and the client may have reconnected. "
+      "`user` is given if the leases are those of a user of that connection.",
       client=TEXT, user=TEXT, peer=TEXT, leases=IDS)
 _warn("lease.clock.delayed", "The node did not run for a while. That time does not count against any lease.",
       ms=FLOAT)
