@@ -34,7 +34,19 @@ LAYERS = (
     {"protocol", "observe"},
     {"transport"},
     {"runtime"},
-    {"_version", "types", "errors", "limits", "reasons", "codec", "config", "disk", "moved", "helpers"},
+    {
+        "_version",
+        "types",
+        "errors",
+        "limits",
+        "reasons",
+        "codec",
+        "config",
+        "disk",
+        "moved",
+        "helpers",
+        "matched_texts",
+    },
 )
 """A package imports only from the layers below its own. The lowest layer may import from itself."""
 
@@ -70,6 +82,7 @@ OF_CLIENTS = {
     "reasons",
     "codec",
     "moved",
+    "matched_texts",
     "helpers",
 }
 """The only packages that the client may load, because it runs in other people's programs."""
