@@ -28,7 +28,7 @@
 {{- end }}
 {{- with include "coord.bucketUser" . }}
 {{- if hasKey $teams . }}
-{{- fail (print "the value bucket needs the user " . ": give that team another name") }}
+{{- fail (print "backups to a bucket use the user " . ", so no team may have that name: rename the team") }}
 {{- end }}
 {{- $_ := set $teams . (dict "roles" (list "backup")) }}
 {{- end }}
@@ -89,7 +89,7 @@ securityContext:
 {{- end }}
 
 {{- define "coord.container" -}}
-image: {{ required "name your image with --set image=REGISTRY/coord:TAG; configs/Containerfile builds it" .Values.image | quote }}
+image: {{ required "the value image is required: build an image from configs/Containerfile, and pass --set image=REGISTRY/coord:TAG" .Values.image | quote }}
 securityContext:
   allowPrivilegeEscalation: false
   readOnlyRootFilesystem: true

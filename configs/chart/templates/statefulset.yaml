@@ -2,14 +2,14 @@
 {{- $name := include "coord.name" . }}
 {{- /* A pod's label has the name, a dash and a hash of ten characters, and may have 63. */}}
 {{- if or (gt (len $name) 52) (not (regexMatch "^[a-z]([-a-z0-9]*[a-z0-9])?$" $name)) }}
-{{- fail (print $name " becomes a host name: give the release, or fullnameOverride, at most 52 letters, digits and dashes, with a letter first and no dash last") }}
+{{- fail (print $name " is not valid as a host name: the release name, or fullnameOverride, must be at most 52 lower-case letters, digits and dashes, begin with a letter, and not end with a dash") }}
 {{- end }}
 {{- $pods := list }}
 {{- range until (int .Values.size) }}
 {{- $pods = append $pods (printf "%s-%d" $name .) }}
 {{- end }}
 {{- if and .Values.restore (not (has (dir .Values.restore) $pods)) }}
-{{- fail (printf "restore takes POD/FILE, and the pods are %s" (join ", " $pods)) }}
+{{- fail (printf "the value restore must have the form POD/FILE, where POD is one of %s" (join ", " $pods)) }}
 {{- end }}
 # The pods read these values while they run.
 apiVersion: v1

@@ -33,7 +33,7 @@ function write(value, parts) {
     parts.push(head(ARRAY, value.length));
     for (const item of value) write(item, parts);
   } else {
-    throw new TypeError(`cannot send ${String(value)}: numbers must be whole, and a BigInt above 2**53`);
+    throw new TypeError(`cannot send ${String(value)}: a number must be an integer, and must be a BigInt if it is above 2**53`);
   }
 }
 
@@ -52,7 +52,7 @@ export function decode(bytes) {
   let offset = 0;
 
   function skip(size) {
-    if (size > bytes.length - offset) throw new RangeError("the CBOR is cut off");
+    if (size > bytes.length - offset) throw new RangeError("the CBOR message is truncated");
     return (offset += size) - size;
   }
 
@@ -62,7 +62,7 @@ export function decode(bytes) {
     if (info === 25) return view.getUint16(skip(2));
     if (info === 26) return view.getUint32(skip(4));
     if (info === 27) return smallest(view.getBigUint64(skip(8)));
-    throw new RangeError("the CBOR has an indefinite length");
+    throw new RangeError("the CBOR message uses an indefinite length, which is not supported");
   }
 
   function simple(info) {
@@ -71,7 +71,7 @@ export function decode(bytes) {
     if (info === FLOAT16) return halfFloat(view.getUint16(skip(2)));
     if (info === FLOAT32) return view.getFloat32(skip(4));
     if (info === FLOAT64) return view.getFloat64(skip(8));
-    throw new RangeError(`the CBOR has the unknown simple value ${info}`);
+    throw new RangeError(`the CBOR message contains the unknown simple value ${info}`);
   }
 
   function item() {
@@ -84,7 +84,7 @@ export function decode(bytes) {
     if (major === BYTES) return bytes.slice(skip(number), offset);
     if (major === TEXT) return decoder.decode(bytes.subarray(skip(number), offset));
     if (major === ARRAY) return Array.from({ length: number }, item);
-    throw new RangeError("the CBOR has a map or a tag");
+    throw new RangeError("the CBOR message contains a map or a tag, which is not supported");
   }
 
   return item();

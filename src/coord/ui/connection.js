@@ -84,7 +84,7 @@ export class Connection {
     this.isUsable = false;
     this.#socket.onopen = this.#socket.onmessage = this.#socket.onclose = null;
     this.#socket.close();
-    const error = new CoordError("Unavailable", `${reason}: the request may or may not be done`, ["OutcomeUnknown"]);
+    const error = new CoordError("Unavailable", `${reason}: the request may or may not have been applied`, ["OutcomeUnknown"]);
     for (const id of this.#open.keys()) this.#take(id).reject(error);
     this.#onOpened(false);
     this.#onEnded(reason);

@@ -26,7 +26,7 @@ export function connect(options) {
 export function bytes(data) {
   if (typeof data === "string") return new TextEncoder().encode(data);
   if (data instanceof Uint8Array) return data;
-  throw new TypeError(`keys and values are strings or Uint8Arrays, not ${typeof data}`);
+  throw new TypeError(`keys and values must be strings or Uint8Arrays, not ${typeof data}`);
 }
 
 /** Returns bytes as a string. Throws a TypeError if they are not UTF-8. */
@@ -36,8 +36,8 @@ export function text(data) {
 
 /** Returns a condition for `txn`, such as `compare("a", "modRevision", "=", 7)`. */
 export function compare(key, target, relation, operand) {
-  if (!TARGETS.includes(target)) throw new TypeError(`compare one of ${TARGETS.join(", ")}, not ${target}`);
-  if (!RELATIONS.includes(relation)) throw new TypeError(`compare by one of ${RELATIONS.join(" ")}, not ${relation}`);
+  if (!TARGETS.includes(target)) throw new TypeError(`the target of a comparison must be one of ${TARGETS.join(", ")}, not ${target}`);
+  if (!RELATIONS.includes(relation)) throw new TypeError(`the operator of a comparison must be one of ${RELATIONS.join(" ")}, not ${relation}`);
   return [TARGETS.indexOf(target), RELATIONS.indexOf(relation), bytes(key), target === "value" ? bytes(operand) : operand];
 }
 
@@ -79,7 +79,7 @@ class Client {
   constructor({ endpoints, name = "web page", timeoutMs = 5000, user, password, token, onState, ...unknown } = {}) {
     refuse(unknown);
     const urls = [endpoints ?? ownNode()].flat().map(socketUrl);
-    if (!urls.length) throw new TypeError("endpoints is empty: name a node");
+    if (!urls.length) throw new TypeError("endpoints is empty: give the URL of at least one node");
     this.#options = { name, timeoutMs, onState, hasChoice: urls.length > 1 };
     this.#login = user ? { user, password, token } : null;
     this.#probe = setInterval(() => this.#watches.size && this.request(AUTH_STATUS).catch(ignore), PROBE_INTERVAL_MS);
@@ -176,7 +176,7 @@ class Client {
    */
   async #prepare(connection) {
     const known = this.node?.cluster, found = connection.node.cluster;
-    if (known && !found) connection.close("the node has no cluster yet");
+    if (known && !found) connection.close("the node has not joined a cluster yet");
     if (known && found && known !== found) {
       // Another cluster's revisions are unrelated to those seen so far. So no watch may resume, and no write that
       // compares revisions may be sent.

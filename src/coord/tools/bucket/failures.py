@@ -48,7 +48,7 @@ def check_variables(url: BucketUrl, environ: Mapping[str, str]) -> None:
         if _ENDPOINT_NAME.fullmatch(name) and not _is_endpoint(value):
             raise CommandError(f"{name} must look like https://HOST or http://HOST:PORT")
         if _WORD_NAME.fullmatch(name) and not re.fullmatch(r"[\w-]+" if "REGION" in name else r"[ -~]*", value, re.A):
-            raise CommandError(f"{name} has a line break or another character that it cannot have, or is empty")
+            raise CommandError(f"{name} is empty, or contains a line break or another invalid character")
 
 
 def _is_endpoint(text: str) -> bool:
@@ -64,16 +64,16 @@ def explain(error: str, action: str, url: BucketUrl, environ: Mapping[str, str])
     if re.search(r"Missing (AccessKeyId|SecretAccessKey)", summary) or answer.path.startswith(_OF_METADATA):
         reason = f"{answer.server}: {_said(answer) or answer.network_reason}" if answer.server else summary
         reason = without_secrets(reason, environ)
-        return CommandError(f"{failed}: there are no credentials, so set {_CREDENTIALS[url.cloud]} ({reason})")
+        return CommandError(f"{failed}: no credentials were found, so set {_CREDENTIALS[url.cloud]} ({reason})")
     if answer.status:
         return _refusal(answer, action, url, environ)
     if "redirect without LOCATION" in summary:
-        return CommandError(f"{failed}: {answer.server} redirects the request, as S3 does if AWS_REGION is wrong")
+        return CommandError(f"{failed}: {answer.server} redirected the request, as S3 does when AWS_REGION is wrong")
     if odd := _ODD_NAME.search(summary):
-        return OddNameError(f"{failed}: the name {odd[1]} has '//' or a control character, so rename that object")
+        return OddNameError(f"{failed}: the object name {odd[1]} contains '//' or a control character, so rename it")
     if "No CA certificates were loaded" in error:
         remedy = "check SSL_CERT_FILE" if environ.get("SSL_CERT_FILE") else "install the package ca-certificates"
-        return CommandError(f"{failed}: there are no CA certificates, so {remedy}")
+        return CommandError(f"{failed}: no CA certificates were found, so {remedy}")
     if answer.tls_reason:
         return CommandError(f"{failed}: {_tls_failure(answer, environ)}")
     if answer.is_lost:
@@ -94,25 +94,25 @@ def _refusal(answer: Answer, action: str, url: BucketUrl, environ: Mapping[str, 
     code = answer.code
     said = without_secrets(_said(answer), environ)
     if answer.is_of_cleanup:
-        return CommandError(f"{failed}: {server} has not confirmed the upload, nor removed its parts ({said})")
+        return CommandError(f"{failed}: {server} neither confirmed the upload nor removed its parts ({said})")
     if code in _BAD_REGION and re.search(r"(?i)region|location|endpoint", answer.message):
-        return CommandError(f"{failed}: the bucket is in another region, so set AWS_REGION to that one ({said})")
+        return CommandError(f"{failed}: the bucket is in another region, so set AWS_REGION to that region ({said})")
     if code in ("NoSuchBucket", "ContainerNotFound") or (status == "404" and action == "list"):
         return CommandError(f"the bucket {url.root} does not exist at {server} ({said})")
     if code in _BAD_CREDENTIALS or status == "401":
-        return CommandError(f"{failed}: {server} refuses the credentials ({said})")
+        return CommandError(f"{failed}: {server} rejected the credentials ({said})")
     if code == "RequestTimeTooSkewed":
-        return CommandError(f"{failed}: this host's clock is too far from that of {server} ({said})")
+        return CommandError(f"{failed}: this host's clock differs too much from that of {server} ({said})")
     kind = {"403": DeniedError, "404": MissingError}.get(status, CommandError)
     if action == "write" and url.cloud == "AWS" and _wants_checksum(said) and "AWS_CHECKSUM_ALGORITHM" not in environ:
         return kind(f"{failed}: {server} asks for a checksum, so set AWS_CHECKSUM_ALGORITHM=sha256 ({said})")
     if status == "404" and action != "write":
         return kind(f"{failed}: it does not exist ({said})")
     if status == "403" and (code in _NO_PERMISSION or said == status):
-        return kind(f"{failed}: the credentials have no permission for that ({said})")
+        return kind(f"{failed}: the credentials do not permit this operation ({said})")
     if status == "412" and action == "read":
-        return kind(f"{failed}: it was replaced meanwhile, so try again ({said})")
-    return kind(f"{failed}: {server} has answered with {said}")
+        return kind(f"{failed}: the object was replaced while it was being read, so try again ({said})")
+    return kind(f"{failed}: {server} responded with {said}")
 
 
 def _wants_checksum(said: str) -> bool:
@@ -124,14 +124,14 @@ def _wants_checksum(said: str) -> bool:
 def _tls_failure(answer: Answer, environ: Mapping[str, str]) -> str:
     reason = answer.tls_reason
     if reason.startswith("InvalidMessage"):
-        return f"{answer.server} answers, but not with TLS ({reason})"
+        return f"{answer.server} responded, but does not speak TLS ({reason})"
     if not reason.startswith("InvalidCertificate"):
-        return f"TLS with {answer.server} has failed ({reason})"
+        return f"the TLS handshake with {answer.server} failed ({reason})"
     text = f"the certificate of {answer.server} is not trusted ({reason})"
     if environ.get("SSL_CERT_FILE"):
         text += ", although SSL_CERT_FILE is set"
     elif reason.endswith("UnknownIssuer"):
-        text += ", so name its CA in SSL_CERT_FILE"
+        text += ", so set SSL_CERT_FILE to the file of its CA"
     if reason.endswith("CaUsedAsEndEntity"):
         text += ": it is marked as a CA, and the server needs a certificate with basicConstraints=CA:FALSE"
     return text

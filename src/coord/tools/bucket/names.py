@@ -62,15 +62,16 @@ def newest(backups: Sequence[Named], folder: str) -> Named:
     Raises `CommandError` if there are none, or if they belong to several unrelated clusters.
     """
     if not backups:
-        raise CommandError(f"{folder} has no backup that coord has named", hint="give the whole URL of another file")
+        hint = "to use a backup with another name, give the full URL of that file"
+        raise CommandError(f"{folder} contains no backup with a name that coord generated", hint=hint)
     of_each: list[Named] = []
     for one in reversed(backups):
         if not any(map(one.is_kin, of_each)):
             of_each.append(one)
     if len(of_each) > 1:
         listed = ", ".join(folder + one.name for one in of_each[:_CLUSTERS_SHOWN])
-        text = f"{folder} has backups of {len(of_each)} unrelated clusters, so name one"
-        raise CommandError(text, hint=f"their newest are {listed}")
+        text = f"{folder} contains backups of {len(of_each)} unrelated clusters, so give the full URL of one backup"
+        raise CommandError(text, hint=f"the newest backups of these clusters are {listed}")
     return backups[-1]
 
 

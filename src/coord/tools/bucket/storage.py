@@ -101,7 +101,7 @@ class Storage:
             found = self._head(url)
         except (MissingError, DeniedError) as error:
             self.check_bucket(url)
-            error.hint = "the URL of a folder ends in a slash" if isinstance(error, MissingError) else ""
+            error.hint = "if you mean a folder, end its URL with a slash" if isinstance(error, MissingError) else ""
             raise
         return Version(url, found["size"], found["e_tag"])
 

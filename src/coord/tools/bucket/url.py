@@ -67,16 +67,16 @@ def parse_url(text: str) -> BucketUrl:
     """Parse a bucket URL. Raises `CommandError`, without quoting the text, because a wrong URL often has a secret."""
     found = _URL.fullmatch(text)
     if found is None or not is_bucket_url(text):
-        hint = "another server of S3's protocol goes into AWS_ENDPOINT_URL"
-        raise bad_arguments(f"the URL of a backup begins with s3://, gs:// or az://, as in {EXAMPLE}", hint)
+        hint = "for another S3-compatible server, use s3:// and put the server's address in AWS_ENDPOINT_URL"
+        raise bad_arguments(f"the URL of a backup must begin with s3://, gs:// or az://, as in {EXAMPLE}", hint)
     url = BucketUrl(found[1].lower(), found[2], found[3])
     is_container = url.cloud == "AZURE" and _CONTAINER.fullmatch(url.bucket)
     if not (is_container or _BUCKET.fullmatch(url.bucket)) or "?" in url.key:
-        hint = f"credentials, region and endpoint come from the variables {url.cloud}_*"
-        raise bad_arguments(f"the URL of a backup has only a bucket and a path, as in {EXAMPLE}", hint)
+        hint = f"set the credentials, region and endpoint in the environment variables {url.cloud}_*"
+        raise bad_arguments(f"the URL of a backup must contain only a bucket and a path, as in {EXAMPLE}", hint)
     parts = url.key.removesuffix("/").split("/") if url.key else []
     if not url.key.isprintable() or {"", ".", ".."} & set(parts):
-        raise bad_arguments("the path in a bucket cannot have '//', '.' or '..' as a part, or a control character")
+        raise bad_arguments("the path in a bucket must not contain '//', a control character, or a segment '.' or '..'")
     if "\\" in url.key:
-        raise bad_arguments("the path in a bucket cannot have a backslash, because some servers take it for a slash")
+        raise bad_arguments("the path in a bucket must not contain a backslash, which some servers treat as a slash")
     return url

@@ -82,7 +82,7 @@ class NodeState:
 
 HELP: Final = """
   1 2 3 …   choose a node              k   kill it, as kill -9 or a crash does
-  p         pause it, or let it go on  c   cut it off from the others, or heal its links
+  p         pause it, or resume it     c   cut it off from the others, or reconnect it
   r         bring it back, whatever is wrong with it
   v         show all log events, or decisions only
   h         this help                  q   shut all nodes down, and quit
@@ -159,7 +159,7 @@ class Board:
             case "q" | "\x03" | "\x04":
                 return [KeyCommand(Action.QUIT)]
             case "k" | "p":
-                self.notice = f"{node.name} is dead: r brings it back"
+                self.notice = f"{node.name} is not running: press r to start it again"
         return []
 
     def _revive(self, node: NodeState) -> list[KeyCommand]:

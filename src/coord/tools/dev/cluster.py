@@ -246,7 +246,7 @@ class DevCluster:
         self.board.update(node.name)
         self.show_held()
         if not node.is_end_expected:
-            self.write_line(f"── {node.name} has ended with status {status}")
+            self.write_line(f"── {node.name} exited with status {status}")
         self.on_change()
 
     async def _read_log(self, node: DevNode, stream: trio.abc.ReceiveStream) -> None:

@@ -87,7 +87,7 @@ class HelloReader:
             self._frame += data
             passing = b""
         if max(len(self._head), len(self._frame)) > _HELLO_BYTES_MAX:
-            raise ProtocolViolation("no hello in the first bytes of a link")
+            raise ProtocolViolation("the connection from a member did not begin with a hello message")
         return passing, bytes(self._frame), self._message()
 
     def _message(self) -> bytes | None:
@@ -96,7 +96,7 @@ class HelloReader:
         if len(frame) < 2:
             return None
         if not frame[1] & 0x80:
-            raise ProtocolViolation("a dialer's frame is masked")
+            raise ProtocolViolation("a WebSocket frame from the connecting member must be masked")
         length = frame[1] & 0x7F
         at = 2
         extended = {126: 2, 127: 8}.get(length, 0)

@@ -30,15 +30,15 @@ would push the welcome text off the screen."""
 TEMPLATES: Final[Mapping[str, str]] = {
     "node.process.started": "starts (process {pid})",
     "node.service.ready": "serves clients, at revision {revision}",
-    "node.process.failed": "ends: {error}",
+    "node.process.failed": "fails and exits: {error}",
     "node.shutdown.started": "is asked to stop ({reason})",
     "node.shutdown.finished": "has shut down gracefully",
     "cluster.identity.created": "a new cluster begins",
     "cluster.member.added": "{name} is a member now",
-    "cluster.member.promoted": "{name} votes now",
-    "cluster.member.removed": "{name} is no member any more",
+    "cluster.member.promoted": "{name} is a voting member now",
+    "cluster.member.removed": "{name} is no longer a member",
     "raft.leader.found": "follows {leader}",
-    "raft.leader.lost": "follows {leader} no more: {reason}",
+    "raft.leader.lost": "no longer follows {leader}: {reason}",
     "raft.campaign.planned": "will ask for votes soon: {reason}",
     "raft.election.started": "asks for {pre}votes: {reason}",
     "raft.election.won": "has {votes} votes, {quorum} were needed",
@@ -49,7 +49,7 @@ TEMPLATES: Final[Mapping[str, str]] = {
     "raft.role.changed": "is {to_role} now, was {from_role}: {reason}",
     "raft.transfer.started": "transfers the leadership to {to}",
     "peer.link.opened": "reaches {name}",
-    "peer.link.lost": "loses a link with {name}: {reason}",
+    "peer.link.lost": "loses a connection to {name}: {reason}",
     "peer.link.failed": "cannot reach {name}: {error}",
     "peer.link.refused": "is refused by {name}: {reason}",
     "peer.process.gone": "sees that {name}'s process has died",
@@ -104,7 +104,7 @@ def _ending(record: Mapping[str, Any], fields: Mapping[str, str]) -> str:
     state = {"worse": "gets worse", "shutdown": "ends with the process"}.get(record["ended_by"], "is over")
     times = "once" if record["count"] == 1 else f"{record['count']} times in {record['lasted_ms'] / 1000:.1f} s"
     longest = f", for up to {record['ms'] / 1000:.1f} s" if "total_ms" in record else ""
-    return f"{fields['condition']}{about} {state}: it came {times}{longest}"
+    return f"{fields['condition']}{about} {state}: it occurred {times}{longest}"
 
 
 class _Fields(dict[str, str]):

@@ -167,7 +167,7 @@ class GuardedCommand:
         # The report pipe closed without a final report, so the guardian was killed. The command must not keep running
         # unguarded.
         self._kill_orphans()
-        raise CommandError(f"the guardian of {quote(self._command[0])} has gone, and so it was killed")
+        raise CommandError(f"killed {quote(self._command[0])}, because the coord process that supervised it has died")
 
     @contextmanager
     def forwarding_signals(self, before_sigterm: Callable[[], float] | None = None) -> Iterator[None]:

@@ -295,7 +295,10 @@ class Job:
     def warn_of_wait(self) -> None:
         """Print a warning that lists the processes that keep the lock held although the command has exited."""
         left = [one.label for one in self._workers(self._everyone()) if one.state != b"Z"]
-        _warn("the command has ended, and coord waits for", left if self._is_subreaper else ["its process group"])
+        _warn(
+            "the command has exited, but coord is still waiting for",
+            left if self._is_subreaper else ["its process group"],
+        )
 
     def close(self) -> None:
         """Return the terminal to `coord lock`, and warn about processes that were terminated or are still running."""
@@ -303,8 +306,8 @@ class Job:
         if self.relay is not None:
             self.relay.wait_for_tail()
         left = [one.label for one in self._everyone() if one.state != b"Z"]
-        _warn("coord has terminated", [label for label in self._terminated if label not in left])
-        _warn("the command has ended, but these still run:", left)
+        _warn("coord has terminated these processes:", [label for label in self._terminated if label not in left])
+        _warn("the command has exited, but these processes are still running:", left)
 
     def _everyone(self) -> list[Process]:
         return descendants() if self._is_subreaper else []

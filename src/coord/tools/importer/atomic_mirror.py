@@ -37,7 +37,7 @@ from coord.tools.mirror.checkpoint import Checkpoint
 from coord.tools.mirror.engine import Mirror
 from coord.tools.mirror.json_client import MirrorError
 
-_BY_PARTS: Final = "'coord mirror' copies part by part, and this import then goes on from there"
+_BY_PARTS: Final = "run 'coord mirror' first, which copies the keys in small parts, and then repeat this import"
 
 
 class BatchFailed(MirrorError):
@@ -93,7 +93,7 @@ class AtomicMirror(Mirror):
                 yield changes
         except Compacted:
             self.notify(
-                f"The source has compacted the moment that was being copied. If that happens again: {_BY_PARTS}."
+                f"The source has compacted the revision that was being copied. If that happens again, {_BY_PARTS}."
             )
             raise
 
@@ -136,10 +136,12 @@ def batch_errors() -> Iterator[None]:
     except (Unavailable, DeadlineExceeded, ConnectionFailed, SessionLost, ClientExpired, NotFound) as error:
         # `SessionLost`, `ClientExpired` and `NotFound` occur if the target was unreachable for longer than the TTL of
         # the batch's lease.
-        raise BatchFailed(f"the target has not taken the changes: {error}", is_transient=True) from error
+        raise BatchFailed(f"the target cluster did not confirm the changes: {error}", is_transient=True) from error
     except FailedPrecondition as error:
         is_transient = error.kind is Kind.IMPORT_INTERRUPTED
-        raise MirrorError(f"the target refuses: {error.text}", is_transient=is_transient) from error
+        raise MirrorError(f"the target cluster refused the changes: {error.text}", is_transient=is_transient) from error
     except ResourceExhausted as error:
-        hint = f"if they are too many: {_BY_PARTS}"
-        raise MirrorError(f"the target refuses: {error.text}", hint, is_transient=is_outage(error)) from error
+        hint = f"if there are too many changes for one import, {_BY_PARTS}"
+        raise MirrorError(
+            f"the target cluster refused the changes: {error.text}", hint, is_transient=is_outage(error)
+        ) from error

@@ -188,14 +188,16 @@ class Batch:
         try:
             _wait(self._client, self._lease)
         except CoordError as error:
-            hint = "the cluster has the whole import, and writes the rest as soon as it can"
+            hint = "the cluster has received the whole import, and will write the remaining keys as soon as it can"
             raise ImportUnfinished(f"the import is not finished: {error}", hint=hint) from error
         try:
             if not self._replaces_leased and not self.is_unguarded:
                 self.spared = spare()
         except CoordError as error:
-            hint = "repeat it with --dry-run to see which keys differ"
-            raise CommandError(f"the import is finished, but its counts are not known: {error}", hint=hint) from error
+            hint = "repeat the import with --dry-run to see which keys differ"
+            raise CommandError(
+                f"the import is finished, but the changed keys could not be counted: {error}", hint=hint
+            ) from error
 
 
 def sparing_puts(pairs: Iterable[tuple[bytes, bytes]]) -> list[Operation]:

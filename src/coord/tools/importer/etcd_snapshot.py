@@ -28,9 +28,9 @@ def import_etcd(
     bolt = open_bolt(file, name)
     if bolt is None:
         raise CommandError(
-            f"{name} is neither text nor a snapshot of etcd: nothing was written",
+            f"{name} is neither a text file nor an etcd snapshot: nothing was written",
             status=EXIT_INPUT,
-            hint="a file of 'coord snapshot save' makes a new cluster: coord snapshot restore",
+            hint="a backup from 'coord snapshot save' can only start a new cluster, with 'coord snapshot restore'",
         )
     bolt.check()
     view = EtcdView(bolt, 1)
@@ -48,7 +48,10 @@ def import_etcd(
             import_users(client, changes, auth, result, is_dry_run)
         result.settle(changes)
         if not is_dry_run and not compare_counts(client, result, "file", result.keys, len(leases), auth):
-            raise CommandError(f"{result.notes[-1]} Leases have ended, or somebody deletes meanwhile: import again")
+            raise CommandError(
+                f"{result.notes[-1]} Leases have expired, or another client is deleting data during the import: "
+                "import again"
+            )
         warn_if_auth_disabled(client, result, auth)
     return result
 
@@ -77,4 +80,6 @@ def compare_counts(
 def warn_if_auth_disabled(client: BlockingClient, result: ImportResult, auth: StoredAuth) -> None:
     """Add a warning to `result` if authentication is enabled in the source etcd, but not in the target cluster."""
     if auth.is_enabled and not client.auth_status().enabled:
-        result.notes.append("Authentication is enabled in that etcd. To enable it here: coord auth enable")
+        result.notes.append(
+            "Authentication is enabled in the etcd that you imported from. To enable it here: coord auth enable"
+        )

@@ -25,7 +25,7 @@ _SHOWN_MAX: Final = 100
 _ANSWER_FIELDS: Final = ("header", "kvs", "more", "count")
 _ANSWER: Final = re.compile(rf'{{\s*"({"|".join(_ANSWER_FIELDS)})"')
 _BASE64: Final = re.compile(rb"[A-Za-z0-9+/]*={0,2}")
-_NO_OBJECT: Final = "is not an object with key and value"
+_NO_OBJECT: Final = "is not a JSON object with the fields key and value"
 _Item = dict[str, Any]
 
 
@@ -109,7 +109,8 @@ class _Reader:
             raise CommandError(
                 f"{self.text.name} has keys, but no values: nothing was written",
                 status=EXIT_INPUT,
-                hint="""get them without --keys-only. If all values are empty, say so: jq '.kvs[].value = ""'""",
+                hint="export the keys without --keys-only. "
+                """If all values really are empty, add them to the file with: jq '.kvs[].value = ""'""",
             )
 
     def _read_list(self) -> None:
@@ -118,7 +119,10 @@ class _Reader:
             if (tool := _tool_of(item)) is _CONSUL and type(item["flags"]) in (int, float):
                 self._add(item, tool)
             elif tool is None and item.keys() == {"key", "value"}:
-                hint = "if it is text, jq -c '.[]' makes lines of the list. If it is Base64, name it value_base64"
+                hint = (
+                    "if the values are text, convert the list to JSON lines with jq -c '.[]'. "
+                    "If they are Base64, rename the field to value_base64"
+                )
                 raise self.text.wrong("is in a list, and does not show whether its value is text or Base64", hint)
             else:
                 self._add_single(item, tool)
@@ -135,7 +139,7 @@ class _Reader:
                     self._add(self._item(self.text.value()), _ETCD)
                     count += 1
             elif len(fields) == _FIELDS_MAX:
-                raise self.text.wrong("has too many fields that an import does not know", EXAMPLE)
+                raise self.text.wrong("has too many unknown fields", EXAMPLE)
             else:
                 fields.append((name, self.text.value()))
         item = self._item(tuple(fields))
@@ -143,15 +147,16 @@ class _Reader:
             # The object is not an etcd range response after all, but a single key's record that has a similar field.
             self._add_single(item, _tool_of(item))
         elif not count and _is_set(item.get("count")):
-            raise self.text.wrong("counts keys, but has none", "get them without --count-only")
+            raise self.text.wrong("has a count of keys, but not the keys", "export the keys without --count-only")
         elif item.get("more"):
-            self.warn([f"{self.text.name} has only the first {count} keys of a range: get it without --limit for all"])
+            remedy = "export it without --limit to get all keys"
+            self.warn([f"{self.text.name} has only the first {count} keys of a range: {remedy}"])
 
     def _item(self, fields: object) -> _Item:
         if not isinstance(fields, tuple):
             raise self.text.wrong(_NO_OBJECT, EXAMPLE)
         if len(item := dict(fields)) < len(fields):
-            raise self.text.wrong("has a field for the second time", EXAMPLE)
+            raise self.text.wrong("has a duplicate field", EXAMPLE)
         return item
 
     def _add(self, item: _Item, tool: _Tool | None) -> None:
@@ -174,7 +179,7 @@ class _Reader:
         try:
             return _bytes_of(item, "key", encoded), b"" if is_empty else _bytes_of(item, "value", encoded)
         except ValueError as error:
-            hint = f"import what {tool.name} prints as it is" if tool and encoded else EXAMPLE
+            hint = f"import the output of {tool.name} without editing it" if tool and encoded else EXAMPLE
             raise self.text.wrong(str(error), hint) from None
 
     def _keep(self, pairs: dict[bytes, bytes], item: _Item, key: bytes, value: bytes) -> None:
@@ -182,15 +187,15 @@ class _Reader:
         if not key:
             raise text.wrong("has an empty key")
         if key in pairs:
-            raise text.wrong("has a key for the second time", f"it is {quote(key[:_SHOWN_MAX])}")
+            raise text.wrong("has a duplicate key", f"the key is {quote(key[:_SHOWN_MAX])}")
         # S42: nothing is dropped silently, so warn once about each unknown field of the records.
         for unknown in sorted(item.keys() - self._known):
             if unknown == "flags" and not _is_set(item[unknown]):
                 continue  # Consul prints zero flags for every key, and ignoring them loses nothing
             if len(self._known) == _FIELDS_MAX:
-                raise text.wrong("has too many fields that an import does not know", EXAMPLE)
+                raise text.wrong("has too many unknown fields", EXAMPLE)
             self._known.add(unknown)
-            self.warn([f"{text.name}, from line {text.line} on: the field {unknown[:_SHOWN_MAX]!r} is ignored"])
+            self.warn([f"{text.name}, from line {text.line} on: ignoring the unknown field {unknown[:_SHOWN_MAX]!r}"])
         if _is_set(item.get("lease")):
             self.leased += 1
             return
@@ -204,20 +209,20 @@ class _Reader:
 
         Warn if they could be read both as Base64 and as plain text.
         """
-        about = f"{self.text.name} has single records of {tool.name}"
+        about = f"{self.text.name} contains records that were extracted from the output of {tool.name}"
         each = ".[] | " if records.is_in_list else ""
         remedy = "import the whole output"
         if records.is_in_list and tool is _CONSUL:
-            about = f"{self.text.name} has edited records of {tool.name} (flags is no number)"
+            about = f"{self.text.name} contains edited records from {tool.name} (flags is not a number)"
             remedy = "use jq '.[].flags = 0'"
         if is_encoded := records.is_convincing and not records.text_line:
             as_text = f"jq -c '{each}{{key, value, lease}}'"
-            self.warn([f"{about}, and their Base64 is decoded. To take them as text: {as_text}"])
+            self.warn([f"{about}, which are decoded from Base64. To import them as plain text, use {as_text}"])
         elif records.valueless_line:
             raise self.text.wrong("has no value", EXAMPLE, records.valueless_line)
         elif records.has_base64:
-            why = f", because line {records.text_line} is no Base64" if records.text_line else ""
-            self.warn([f"{about}, which are taken as text{why}. To have Base64 decoded, {remedy}"])
+            why = f", because line {records.text_line} is not valid Base64" if records.text_line else ""
+            self.warn([f"{about}, which are imported as plain text{why}. To decode them from Base64, {remedy}"])
         for key, value in records.pairs.items():
             name = b64decode(key) if is_encoded and "key" in tool.encoded else key
             if name in self.pairs:
@@ -263,9 +268,9 @@ def _bytes_of(item: _Item, name: str, encoded: tuple[str, ...]) -> bytes:
         raise ValueError(f"has both {name} and {name}_base64")
     text = item[field]
     if not isinstance(text, str):
-        raise ValueError(f"has a {field} that is not in quotes")
+        raise ValueError(f"has a {field} that is not a JSON string")
     is_text = field == name and name not in encoded
     try:
         return text.encode() if is_text else b64decode(text, validate=True)
     except ValueError:
-        raise ValueError(f"has a {field} that is no {'Unicode' if is_text else 'Base64'}") from None
+        raise ValueError(f"has a {field} that is not valid {'Unicode' if is_text else 'Base64'}") from None

@@ -43,8 +43,9 @@ def is_binary(data: bytes) -> bool:
 
 def too_large(name: str) -> CommandError:
     """Return the error for a file that exceeds the size limit of an import."""
-    most = f"{IMPORT_BYTES_MAX // MIB} MiB of keys and values, in {TEXT_BYTES_MAX // MIB} MiB of text"
-    return CommandError(f"{name} has more than {most}: nothing was written", status=EXIT_INPUT, hint="split it")
+    most = f"{IMPORT_BYTES_MAX // MIB} MiB of keys and values, or {TEXT_BYTES_MAX // MIB} MiB of text"
+    hint = "split the input into smaller files, and import each of them"
+    return CommandError(f"{name} has more than {most}: nothing was written", status=EXIT_INPUT, hint=hint)
 
 
 @define
@@ -126,8 +127,8 @@ class JsonText:
 
     def _no_json(self, at: int) -> CommandError:
         self._go_to(at)
-        hint = EXAMPLE if at < len(self._text) else "the file ends there, so it may be cut off"
-        return self.wrong(f"is no JSON at column {self._columns_before() + 1}", hint)
+        hint = EXAMPLE if at < len(self._text) else "the file ends there, so it may be truncated"
+        return self.wrong(f"is not valid JSON at column {self._columns_before() + 1}", hint)
 
     def _fill(self) -> Iterator[bool]:
         """Refill the buffer on each iteration: drop the consumed text, append a chunk, and yield True.
@@ -136,8 +137,8 @@ class JsonText:
         """
         data = self._file.read(_CHUNK_BYTES)
         if is_binary(data):
-            hint = "unpack a compressed file first. A snapshot of etcd cannot be imported from a pipe"
-            raise CommandError(f"{self.name} is no text: nothing was written", status=EXIT_INPUT, hint=hint)
+            hint = "if the file is compressed, unpack it first. An etcd snapshot cannot be imported from a pipe"
+            raise CommandError(f"{self.name} is not a text file: nothing was written", status=EXIT_INPUT, hint=hint)
         encoding = "UTF-16" if data.startswith(_OF_UTF16) else "UTF-8"
         decoder = codecs.getincrementaldecoder(encoding)()
         size_bytes = 0
@@ -149,7 +150,7 @@ class JsonText:
             except UnicodeDecodeError as error:
                 self._text += error.object[: error.start].decode(error.encoding, "replace")
                 self._go_to(len(self._text))
-                raise self.wrong(f"is not in {encoding}", "save the file as UTF-8") from None
+                raise self.wrong(f"is not valid {encoding}", "save the file as UTF-8") from None
             if not data:
                 return
             self._columns = self._columns_before()
@@ -158,7 +159,7 @@ class JsonText:
             yield True
             unused = len(self._text) - self._at
             if unused > _VALUE_CHARACTERS_MAX:
-                raise self.wrong("has more than any node takes in a request")
+                raise self.wrong("has a record that is larger than any node accepts in one request")
             # An incomplete value is parsed from its start again after each chunk. Grow the chunks with the value, to
             # avoid quadratic time.
             data = self._file.read(max(_CHUNK_BYTES, unused // 8))

@@ -76,8 +76,8 @@ class LeaseGranter:
     def need(self, lease: int) -> None:
         """Add a grant for `lease` unless it exists. Raises `CommandError` for a negative id, which only etcd allows."""
         if lease < 0:
-            hint = "stop its owner, and then revoke it in etcd, which deletes its keys. Then repeat this"
-            raise CommandError(f"coord cannot have the lease {lease:x}", hint=hint)
+            hint = "stop the lease's owner, revoke the lease in etcd, which deletes its keys, and repeat the import"
+            raise CommandError(f"cannot import the lease {lease:x}, because coord has no negative lease ids", hint=hint)
         if lease not in self.living and lease not in self.granted:
             self.changes.write(Op.LEASE_GRANT, self.ttl_s_of(lease), lease)
             self.granted.add(lease)

@@ -46,7 +46,7 @@ def _auth_of_snapshot(source: Cluster) -> StoredAuth:
         file.flush()
         bolt = open_bolt(file, "the snapshot of the source")
         if bolt is None:
-            raise CommandError("the source has sent no snapshot of etcd")
+            raise CommandError("the source sent data that is not an etcd snapshot")
         bolt.check()
         return EtcdView(bolt, 1).auth()
 
@@ -69,9 +69,9 @@ def cut_over(mirror: AtomicMirror, auth: StoredAuth) -> tuple[int, ImportResult]
     result.notes.append(f"Both sides have the same keys and values, at the source's revision {ended.revision}.")
     result.notes += locks_left_alone(mirror)
     if not compare_counts(mirror.client, result, "source", ended.keys, ended.leases, auth):
-        result.notes.append("Leases have ended since, or somebody has deleted here.")
+        result.notes.append("Leases have expired since the import, or another client has deleted data in this cluster.")
     warn_if_auth_disabled(mirror.client, result, auth)
-    result.notes.append("The import has ended. Start your programs with the endpoints of coord.")
+    result.notes.append("The import is complete. Start your programs with the endpoints of coord.")
     return ended.revision, result
 
 

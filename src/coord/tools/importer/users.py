@@ -49,9 +49,9 @@ def import_users(
         for role in sorted(lacks):
             changes.write(Op.USER_GRANT, name, role)
     if known := sorted(users & auth.users.keys()):
-        result.notes.append(f"These users existed here, and keep their passwords: {named(known)}.")
+        result.notes.append(f"These users already existed in this cluster, and keep their passwords: {named(known)}.")
     if BACKUP in auth.roles.keys() - roles:
-        result.notes.append(f"etcd's role {BACKUP} replaces coord's own. It does not allow snapshots.")
+        result.notes.append(f"The imported role {BACKUP} replaces coord's built-in one, and cannot take snapshots.")
 
 
 def _missing(client: BlockingClient, name: str, permissions: Permissions, *, is_new: bool) -> Permissions:
@@ -71,4 +71,4 @@ def _check_limit(count: int, most: int, what: str) -> None:
     # Check the limit in advance. Once committed, an import cannot fail, and would just leave out whatever exceeds the
     # limit.
     if count > most:
-        raise CommandError(f"there would be {count} {what}, and there can be {most}", hint="delete some first")
+        raise CommandError(f"the import would leave {count} {what}, but the limit is {most}", hint="delete some first")

@@ -69,7 +69,9 @@ class Checkpoint:
             batch, began_at = (int(fields.get(name, 0)) for name in ("batch", "began_at"))
             return cls(int(fields["source"], 16), prefix, fields["owner"], revision, part, at_s, batch, began_at)
         except (ValueError, KeyError, TypeError):
-            raise ValueError(f"a key below '{CHECKPOINTS.decode()}' is not from a mirror: {value[:100]!r}") from None
+            raise ValueError(
+                f"a key below '{CHECKPOINTS.decode()}' is not a mirror's checkpoint: {value[:100]!r}"
+            ) from None
 
 
 @define

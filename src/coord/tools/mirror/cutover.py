@@ -49,17 +49,17 @@ def locks_left_alone(mirror: Mirror) -> list[str]:
         return []
     named = ", ".join(map(quote, keys[:_NAMED_MAX])) + (", …" if len(keys) > _NAMED_MAX else "")
     return [
-        f"Warning: this does not hold for {len(keys)} keys of locks, which were left alone because their leases live "
-        f"in the target: {named}. A lock that the source has may be free in the target, and one that it has released "
-        "may be taken. Restart the programs that own them."
+        f"Warning: {len(keys)} lock keys differ between source and target. They were left unchanged because their "
+        f"leases are alive in the target: {named}. A lock that is held in the source may be free in the target, and a "
+        "lock that was released in the source may be held in the target. Restart the programs that own these locks."
     ]
 
 
 def _make_equal(mirror: Mirror) -> None:
     if all(mirror.compare() for _ in range(_ROUNDS)):
         raise CommandError(
-            "the source is still written: the last comparison found new changes again",
-            hint="stop the programs that write there, then repeat this",
+            "the source is still being written to: the last comparison found new changes again",
+            hint="stop the programs that write to the source, then run this command again",
         )
 
 
@@ -110,7 +110,7 @@ def end_mirror(mirror: Mirror) -> int:
             mirror.target.call("lease/grant", {"ID": str(lease), "TTL": str(ttl_s_of(mirror.source, lease))})
         except MirrorError as error:
             if error.kind is Kind.BAD_LEASE_ID:
-                hint = f"stop its owner, and then revoke the lease {lease:x} in the source, which deletes its keys"
+                hint = f"stop the owner of the lease {lease:x}, then revoke it in the source, which deletes its keys"
                 raise CommandError(error.text, hint=hint) from error
             if error.kind is not Kind.LEASE_EXISTS:
                 raise

@@ -123,7 +123,7 @@ class Mirror:
     def _read_checkpoint(self) -> None:
         found = self.target.get(self.mapping.checkpoint_key)
         if found is None or (checkpoint := Checkpoint.from_value(found[0])).owner != self.owner:
-            raise CommandError("another mirror writes these keys now, so this one has ended")
+            raise CommandError("another mirror has taken over these keys, so this mirror has stopped")
         self.checkpoint = checkpoint
         self._checkpoint_revision = found[1]
 
@@ -148,14 +148,15 @@ class Mirror:
         """
         revision = self.source.revision(self.mapping.source)
         if self.source.id != self.checkpoint.cluster:
-            why = f"is another cluster now, {self.source.id:x}"
+            why = f"is now a different cluster, with the id {self.source.id:x}"
         elif revision < self.checkpoint.revision:
             why = f"went back from revision {self.checkpoint.revision} to {revision}"
         else:
             return revision
         hint = (
             "the target may have the only copy of keys that the source has lost, so first save a backup of the target. "
-            "If the source is right, --replace makes the keys of the target as in the source, and deletes all others"
+            "If the source is right, run with --replace, which overwrites the target's keys with those of the source "
+            "and deletes all others"
         )
         raise CommandError(f"the source {why}", hint=hint)
 
@@ -299,7 +300,7 @@ class Mirror:
             answer = self.target.call("kv/txn", {"compare": [guard], "success": operations})
         except ResourceExhausted as error:
             hint = "the nodes of the target need a larger --max-request-bytes"
-            raise MirrorError(f"the target refuses: {error.text}", hint) from error
+            raise MirrorError(f"the target cluster refused the changes: {error.text}", hint) from error
         if not answer.get("succeeded"):
             raise CheckpointConflict
         return int(answer["header"]["revision"])

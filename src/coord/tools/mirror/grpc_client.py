@@ -91,7 +91,7 @@ class GrpcConnection:
                 if is_ended or getattr(event, "stream_id", stream) != stream:
                     continue
                 if isinstance(event, events.StreamReset | events.ConnectionTerminated):
-                    raise ConnectionResetError("it broke off the call")
+                    raise ConnectionResetError("it aborted the call")
                 if isinstance(event, events.DataReceived | events.ResponseReceived | events.TrailersReceived):
                     yield event
                 is_ended = isinstance(event, events.StreamEnded)
@@ -108,7 +108,7 @@ def _messages(data: bytearray, bytes_max: int) -> Iterator[bytes]:
     while len(data) >= _PREFIX_BYTES:
         size = int.from_bytes(data[1:_PREFIX_BYTES], "big")
         if size > bytes_max:
-            raise ResourceExhausted(f"an answer has more than {bytes_max // MIB} MiB")
+            raise ResourceExhausted(f"a response is larger than {bytes_max // MIB} MiB")
         if len(data) < (end := _PREFIX_BYTES + size):
             return
         message = bytes(data[_PREFIX_BYTES:end])

@@ -284,7 +284,7 @@ class Cluster:
             except (OSError, HTTPException, ValueError) as error:
                 why = _why(error)
                 if isinstance(error, ssl.SSLError):
-                    hint = f"--{self.flag_prefix}cacert names the CA; if that port has no TLS, write http://"
+                    hint = f"pass the CA's certificate with --{self.flag_prefix}cacert; if that port has no TLS, use http://"
             failures.append(f"{self.endpoint}: {why}")
             self.close()
             self._next = (self._next + 1) % len(self.endpoints)
@@ -316,7 +316,7 @@ class Cluster:
         try:
             self._token = self._request("auth/authenticate", {"name": self.user, "password": self.password})["token"]
         except ResourceExhausted as error:
-            raise MirrorError(f"the {self.role} refuses: {error.text}", is_transient=True) from error
+            raise MirrorError(f"the {self.role} refused the request: {error.text}", is_transient=True) from error
         except ApiError as error:
             if error.kind is not Kind.AUTH_DISABLED:
                 raise
@@ -325,7 +325,9 @@ class Cluster:
         reason, hint = describe_error(error)
         if self.flag_prefix:
             hint = hint.partition(", or COORD_USER")[0].replace("--user", f"--{self.flag_prefix}user")
-        return MirrorError(f"the {self.role} refuses: {reason}", hint, is_transient=error.kind in TRANSIENT_LIMITS)
+        return MirrorError(
+            f"the {self.role} refused the request: {reason}", hint, is_transient=error.kind in TRANSIENT_LIMITS
+        )
 
     def _request(self, path: str, body: Json, bytes_max: int = _ANSWER_BYTES_MAX) -> Json:
         try:
@@ -347,8 +349,8 @@ class Cluster:
                 if self.id:
                     raise error from None
                 raise MirrorError(
-                    f"the {self.role} has no JSON gateway at {self.endpoint}, and no gRPC: {error}",
-                    "name the client port of etcd 3.4 or later, or of coord; if it takes only TLS, write https://",
+                    f"the {self.role} serves neither the JSON gateway nor gRPC at {self.endpoint}: {error}",
+                    "use the client port of etcd 3.4 or later, or of coord; if that port requires TLS, use https://",
                 ) from None
         if "error" in answers[-1]:
             raise _error(answers[-1]["error"])
@@ -453,17 +455,17 @@ class Stream:
             raise self._failure("has ended the watch", message) from message
         result: Json = message["result"]
         if compacted := int(result.get("compact_revision", 0)):
-            raise Compacted("the next revisions are compacted", compacted)
+            raise Compacted("the revisions that the watch needs next have been compacted", compacted)
         if result.get("canceled"):
             refusal = ApiError(str(result.get("cancel_reason", "no reason given")))
-            raise self._failure("refuses the watch", refusal) from refusal
+            raise self._failure("refused the watch", refusal) from refusal
         return result
 
     def blobs(self) -> Iterator[bytes]:
         """Yield the chunks of a snapshot. Raises `MirrorError` if it breaks off."""
         while not isinstance(message := self._messages.get(), EOFError):
             if isinstance(message, Exception):
-                raise self._failure("has not sent its snapshot, which has the users", message) from message
+                raise self._failure("did not send the snapshot that its users are read from", message) from message
             yield b64decode(message["result"].get("blob", ""))
 
     def close(self) -> None:
@@ -516,7 +518,7 @@ def _body(response: HTTPResponse, bytes_max: int) -> bytes:
     while chunk := response.read(MIB):
         data += chunk
         if len(data) > bytes_max:
-            raise ResourceExhausted(f"an answer has more than {bytes_max // MIB} MiB")
+            raise ResourceExhausted(f"a response is larger than {bytes_max // MIB} MiB")
     if response.length:
         raise IncompleteRead(b"", response.length)
     return bytes(data)
@@ -538,7 +540,7 @@ def _why(error: Exception) -> str:
     if isinstance(error, ssl.SSLError):
         return tls_reason(error)
     if isinstance(error, RemoteDisconnected):
-        return "it closed the connection; if it takes only TLS, write https://"
+        return "it closed the connection; if it requires TLS, use https://"
     if isinstance(error, TimeoutError):
         return "no answer in time"
     return getattr(error, "strerror", None) or str(error) or type(error).__name__

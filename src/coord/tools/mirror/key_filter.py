@@ -27,7 +27,7 @@ class KeyMapping:
         """Return the name of a key in the target. Raises `ValueError` if it cannot have that name."""
         found = self.target + key[len(self.source) :]
         if not found or is_skipped(found):
-            raise ValueError(f"{shown(key)} cannot become {shown(found)} in the target: choose another --dest-prefix")
+            raise ValueError(f"{shown(key)} would get the invalid name {shown(found)}: choose another --dest-prefix")
         return found
 
     @property

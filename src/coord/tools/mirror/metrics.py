@@ -23,8 +23,8 @@ def page(mirror: Mirror) -> str:
     lag = mirror.lag
     lines = []
     for name, kind, value, meaning in (
-        ("lag_seconds", "gauge", lag.seconds(time.monotonic()), "For how long the target may have been behind."),
-        ("lag_revisions", "gauge", lag.revisions, "Revisions of the source that the target may lack."),
+        ("lag_seconds", "gauge", lag.seconds(time.monotonic()), "Seconds that the target may lag behind the source."),
+        ("lag_revisions", "gauge", lag.revisions, "Revisions of the source that may not be copied yet."),
         ("revision", "gauge", lag.revision, "The target has all changes of the source up to this revision."),
         ("changes_total", "counter", mirror.written, "Keys that were put or deleted in the target."),
     ):

@@ -39,34 +39,34 @@ def starting_checkpoint(
     if is_replacing:
         return evolve(new, began_at=checkpoint.began_at), found[1]
     if checkpoint.cluster != new.cluster:
-        why = f"come from another cluster, {checkpoint.cluster:x}"
+        why = f"were mirrored from another cluster, with the id {checkpoint.cluster:x}"
     elif checkpoint.prefix != new.prefix:
-        why = f"come from {shown(checkpoint.prefix)}"
+        why = f"were mirrored from another prefix, {shown(checkpoint.prefix)}"
     else:
-        why = f"are newer: the source went back from revision {checkpoint.revision} to {revision}"
+        why = f"are newer than the source, which went back from revision {checkpoint.revision} to {revision}"
     raise _foreign(mapping, why)
 
 
 def _foreign(mapping: KeyMapping, why: str) -> CommandError:
     return CommandError(
         f"the target's keys with the prefix {shown(mapping.target)} {why}",
-        hint="--replace makes them as in the source, and deletes all others. "
-        "They may be the only copy, so first save a backup of the target. "
+        hint="--replace overwrites them with the source's keys, and deletes those that the source does not have. "
+        "The target's keys may be the only copy, so first save a backup of the target. "
         "To keep them, use 'coord mirror' with --prefix or --dest-prefix",
     )
 
 
 def _check_empty(target: Cluster, mapping: KeyMapping) -> None:
     if any(not is_skipped(key) for key, _, _ in target.pairs(mapping.target, keys_only=True)):
-        raise _foreign(mapping, "are not from a mirror, or from one that --finish has ended")
+        raise _foreign(mapping, "already exist: no mirror wrote them, or the mirror was ended with --finish")
 
 
 def _check_others(target: Cluster, mapping: KeyMapping) -> None:
     for place, _ in _checkpoints(target):
         if place != mapping.target and overlap(place, mapping.target):
             raise CommandError(
-                f"another mirror writes the target's keys with the prefix {shown(place)}",
-                hint=f"if it has ended for good: coord del {shown(CHECKPOINTS + place)} on the target",
+                f"another mirror already writes the target's keys with the prefix {shown(place)}",
+                hint=f"if that mirror has stopped for good, run on the target: coord del {shown(CHECKPOINTS + place)}",
             )
 
 
@@ -74,7 +74,7 @@ def _check_loops(source: Cluster, target: Cluster, mapping: KeyMapping, owner: s
     if source.id == target.id and overlap(mapping.source, mapping.target) and _is_same(source, target, owner):
         raise CommandError(
             "source and target are the same cluster, and each change would be copied again and again",
-            hint="choose a --dest-prefix that does not begin like --prefix",
+            hint="choose a --dest-prefix that does not overlap with --prefix",
         )
     for place, checkpoint in _checkpoints(source):
         if (
@@ -85,7 +85,7 @@ def _check_loops(source: Cluster, target: Cluster, mapping: KeyMapping, owner: s
             raise CommandError(
                 f"the source's keys with the prefix {shown(place)} are themselves a mirror of the target",
                 hint="end that mirror with --finish. "
-                f"If it has ended for good: coord del {shown(CHECKPOINTS + place)} on the source",
+                f"If it has stopped for good, run on the source: coord del {shown(CHECKPOINTS + place)}",
             )
 
 

@@ -62,7 +62,7 @@ async def serve(
             tcp.listen(CONNECTIONS_MAX)
         except OSError as error:
             raise CommandError(f"cannot listen on {place}: {error.strerror}", hint="change --listen") from error
-        report(f"answering for NAME.service.coord on {place}")
+        report(f"answering DNS queries for NAME.service.coord on {place}")
         async with trio.open_nursery() as nursery:
             nursery.start_soon(_serve_udp, udp, zone)
             nursery.start_soon(trio.serve_listeners, partial(_serve_tcp, [], zone), [trio.SocketListener(tcp)])

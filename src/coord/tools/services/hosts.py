@@ -54,7 +54,7 @@ class Hosts:
             self._nursery.start_soon(self._keep, name, self._scopes[name])
 
     async def _keep(self, name: str, scope: trio.CancelScope) -> None:
-        status = Status(self._report, f"the host {name} is resolved again")
+        status = Status(self._report, f"the host {name} can be resolved again")
         with scope:
             ips: list[bytes] | None = []
             while True:

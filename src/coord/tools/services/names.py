@@ -16,7 +16,10 @@ from coord.tools.quoting import quote
 
 LIST_AGE_S: Final = 5.0
 """How long the list of services is cached. Listing is expensive, because the leader has to read all instances."""
-_CUT: Final = "the list of services is too long, so a name with capitals may be found only as it is spelled"
+_CUT: Final = (
+    "there are too many services to list, so a service whose name has capital letters may be found only by a query "
+    "with exactly that spelling"
+)
 
 
 @define(eq=False)

@@ -73,7 +73,7 @@ class Reads:
     async def _read(self, key: bytes, is_prefix: bool) -> Sequence[KeyValue]:
         if (key, is_prefix) not in self.found:
             if len(self.found) >= READS_MAX:
-                raise ValueError(f"a template makes at most {READS_MAX} reads: keys() reads many keys in one")
+                raise ValueError(f"a template may make at most {READS_MAX} reads: use keys() to read many keys at once")
             response = await self._client.range_response(key, prefix=is_prefix, revision=self._revision)
             self._revision = self._revision or response.header.revision
             self.found[key, is_prefix] = response.kvs

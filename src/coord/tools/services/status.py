@@ -7,7 +7,7 @@ from typing import Final
 
 from attrs import define, field
 
-UNREACHABLE: Final = "the cluster cannot be reached: the last known state stays"
+UNREACHABLE: Final = "the cluster cannot be reached: continuing with the last known state"
 REACHABLE: Final = "the cluster can be reached again"
 
 

@@ -88,7 +88,7 @@ class Target:
             # Shield the command from cancellation. It may be restarting a server, which would stay down if the command
             # were killed halfway.
             with trio.CancelScope(shield=True):
-                await self._run(self._command, self._path, f"{self._path} is written, but the command")
+                await self._run(self._command, self._path, f"{self._path} was written, but the command")
         finally:
             self.changed_at = trio.current_time()
         self._is_due = False
@@ -96,7 +96,10 @@ class Target:
         try:
             self._due.unlink(missing_ok=True)
         except OSError as error:
-            self._report(f"Warning: cannot remove {self._due}, so a new start runs the command: {error.strerror}")
+            self._report(
+                f"Warning: cannot remove {self._due}, so the command will run again when 'coord render' next starts: "
+                f"{error.strerror}"
+            )
 
     async def _replace(self, content: bytes) -> None:
         # The temporary file is hidden, so that patterns such as conf.d/* do not match it. It keeps the extension,
@@ -106,7 +109,7 @@ class Target:
             _write(part, content, self._path if self._path.exists() else None)
             if self._check:
                 words = ["/bin/sh", "-c", self._check.replace("{}", shlex.quote(str(part)))]
-                await self._run(words, part, f"{self._path} is not changed, because the check")
+                await self._run(words, part, f"{self._path} was not changed, because the check")
             if self._command and not self._due.exists():
                 write_atomically(self._due, "", 0o644)
             part.replace(self._path)
@@ -126,7 +129,7 @@ class Target:
         except OSError as error:
             raise CommandError(f"{subject} cannot be run: {error.strerror}") from error
         if status := CommandExit(done.returncode, False).status:
-            raise CommandError(f"{subject} has failed with status {status}", status=status)
+            raise CommandError(f"{subject} failed with exit status {status}", status=status)
 
 
 async def _kill_group(process: trio.Process) -> None:

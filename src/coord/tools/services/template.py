@@ -130,7 +130,7 @@ class Template:
     def __init__(self, path: Path, report: Callable[[str], None]) -> None:
         self._path = path
         self._report = report
-        self._addresses = Status(report, "no instance is left out any more")
+        self._addresses = Status(report, "no service instance is omitted for an unsafe address any more")
         self._template = _load(path)
         self.reloaded = trio.Event()
         """Set when the template file has been reloaded, and then replaced with a fresh event."""
@@ -141,9 +141,9 @@ class Template:
             with file_errors():
                 self._template = _load(self._path)
         except CommandError as error:
-            self._report(f"Warning: the last template stays: {error.text}")
+            self._report(f"Warning: cannot reload the template, so the previous version is still used: {error.text}")
         else:
-            self._report(f"read {self._path} again")
+            self._report(f"reloaded the template {self._path}")
             self.reloaded.set()
             self.reloaded = trio.Event()
 
@@ -178,7 +178,7 @@ class Template:
             lines = [line for frame, line in walk_tb(error.__traceback__) if frame.f_code.co_filename == "<template>"]
             place = f"{self._path}:{lines[-1]}" if lines else self._path
             raise CommandError(f"{place}: {str(error) or type(error).__name__}") from error
-        self._addresses.set(f"instances with unsafe addresses are left out: {left_out}" if left_out else "")
+        self._addresses.set(f"omitting instances with unsafe addresses: {left_out}" if left_out else "")
         return bytes(output)
 
 
@@ -186,7 +186,7 @@ def _load(path: Path) -> jinja2.Template:
     with path.open("rb") as file:
         source = file.read(TEMPLATE_BYTES_MAX + 1)
     if len(source) > TEMPLATE_BYTES_MAX:
-        raise CommandError(f"{path}: a template has at most {TEMPLATE_BYTES_MAX // MIB} MiB")
+        raise CommandError(f"{path}: a template must be at most {TEMPLATE_BYTES_MAX // MIB} MiB in size")
     # Jinja2 normalizes all line endings to one style, so choose the style that most of the template's lines have.
     is_crlf = 2 * source.count(b"\r\n") > source.count(b"\n")
     sandbox = _Sandbox(
@@ -201,7 +201,7 @@ def _load(path: Path) -> jinja2.Template:
     except TemplateSyntaxError as error:
         raise CommandError(f"{path}:{error.lineno}: {error.message}") from error
     except (ValueError, RecursionError, SyntaxError) as error:
-        raise CommandError(f"{path} is no valid template: {error}") from error
+        raise CommandError(f"{path} is not a valid template: {error}") from error
 
 
 def _expecting(function: Any) -> Any:

@@ -72,12 +72,12 @@ function connectionBadge() {
 function disconnected(members) {
   const { node, reason, state: now } = session.client;
   if (now === "closed") return notice("bad", sentence(reason), " ", h("button", { onclick: () => location.reload() }, "Reload"));
-  if (!node) return notice("bad", h("strong", "The page cannot connect to its node. "), "It keeps trying. A proxy in between must pass on WebSockets.");
+  if (!node) return notice("bad", h("strong", "The page cannot connect to its node. "), "It keeps trying. If you use a proxy, make sure that it forwards WebSocket connections.");
   const others = members.filter((member) => member.id !== node.member && pageOf(member));
   return notice("bad",
     h("strong", `${printable(node.name)}, which served this page, does not answer. `),
-    `What you see is old: it is from before ${clock(session.lostAtMs)}. The page reconnects by itself.`,
-    others.length > 0 && h("span.others", "Or go on at",
+    `What you see is out of date: it is from before ${clock(session.lostAtMs)}. The page reconnects by itself.`,
+    others.length > 0 && h("span.others", "Or open the page on",
       others.map((member) => h("a.button", { href: pageOf(member) + location.hash }, printable(member.name)))));
 }
 

@@ -60,15 +60,15 @@ export function silentMembers(silent, what) {
 /** Renders a live source's data with `render`, or shows why there is no data. Stale data is marked with a warning. */
 export function loaded({ data, error, timeMs, options }, render) {
   const isConnected = session.client.state === "connected";
-  if (error?.code === "PermissionDenied") return state("lock", "You have no permission to see this", sentence(error.message));
+  if (error?.code === "PermissionDenied") return state("lock", "You do not have permission to see this", sentence(error.message));
   if (data !== undefined) {
     const isOld = Boolean(error) && isConnected;
     return h(".loaded", { key: "loaded" },
-      isOld && notice("warn", `This is old: it is from ${clock(timeMs)}. ${sentence(error.message)}`),
+      isOld && notice("warn", `This data is out of date: it is from ${clock(timeMs)}. ${sentence(error.message)}`),
       h(".content", { class: isOld && "old" }, render(data)));
   }
   if (error && options.isManual) return state("warn", "The node could not answer this", sentence(error.message));
-  if (!isConnected) return state("warn", "Not loaded", "This appears when the node is back.");
+  if (!isConnected) return state("warn", "Not loaded", "This data will appear when the node is reachable again.");
   if (error) return state("warn", "The node cannot answer this now", sentence(error.message), "The page keeps trying.");
   return h(".state.loading", { key: "loading", role: "status" }, h("span.spinner"), h("p", "Loading…"));
 }

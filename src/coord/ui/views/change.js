@@ -83,10 +83,10 @@ export function changeDialog() {
     h("form", { onsubmit },
       h("h2", { id: "change" }, isEditing ? (pair ? "Edit " : "New key") : `${verb} `, (pair || !isEditing) && h("span.mono", printable(key)), !isEditing && "?"),
       isEditing ? fields() : diff(pair?.value ?? NOTHING, value ?? NOTHING),
-      !isEditing && h("p.muted", pair ? `This happens only if the key is still at revision ${pair.modRevision}.` : "This happens only if the key does not exist.",
-        pair?.lease > 0 && (value ? " It keeps its lease." : " It has a lease: a client may lose a lock with it.")),
+      !isEditing && h("p.muted", pair ? `The change is made only if the key is still at revision ${pair.modRevision}.` : "The change is made only if the key does not exist.",
+        pair?.lease > 0 && (value ? " It keeps its lease." : " The key has a lease, so deleting it may take a lock away from a client.")),
       h("div", { role: "alert" }, problem && notice("bad", problem),
-        broken && notice("warn", `The key has valid JSON, and the new value is not valid JSON. ${sentence(broken)}`)),
+        broken && notice("warn", `The current value is valid JSON, but the new value is not. ${sentence(broken)}`)),
       change.isLeaving ? discardQuestion() : h(".actions",
         h("button", { type: "button", onclick: leave, autofocus: !editor }, "Cancel"),
         editor && !isEditing && h("button", { type: "button", onclick: () => redraw((change.value = undefined)) }, "Back"),
@@ -147,6 +147,6 @@ async function apply(mine) {
   if (succeeded) return true;
   mine.pair = results[0].pairs[0] ?? null;
   const what = mine.pair ? `wrote this key at revision ${mine.pair.modRevision}` : "deleted this key";
-  mine.problem = `Conflict: somebody ${what} meanwhile. Nothing was changed. Above is what your change would do now.`;
+  mine.problem = `Conflict: another client ${what} in the meantime. Nothing was changed. The preview above shows what your change would do now.`;
   return false;
 }

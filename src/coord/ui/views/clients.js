@@ -39,9 +39,9 @@ export function clientsView(route) {
   const isCounting = space.data === undefined && !space.error;
   return [
     card("Clients", clients.data && count(clients.data.total, "connection"), loaded(clients, (found) => clientTable(found, sort, isReversed))),
-    limits.data?.rows.length > 0 && card("Limits of users", null, loaded(limits, limitTable)),
+    limits.data?.rows.length > 0 && card("User limits", null, loaded(limits, limitTable)),
     card("Space", breadcrumbs(route.prefix ?? ""),
-      loaded(space, (found) => (found ? spaceTable(found) : state("folder", "Not counted yet", "The store is large, so a count can keep the node busy for seconds."))),
+      loaded(space, (found) => (found ? spaceTable(found) : state("folder", "Not counted yet", "The store is large, so counting can keep the node busy for seconds."))),
       h("p.note", h("button.small", { "aria-disabled": isCounting, onclick: () => isCounting || space.reload() }, space.data ? "Count again" : "Count"),
         space.data && [" Counted at ", time(space.timeMs), "."])),
     quotasCard(),
@@ -87,7 +87,7 @@ function limitTable({ rows, silent }) {
       { title: "Delayed", class: "number", cell: (row) => number(row.delayed) },
       { title: "Refused", class: "number", cell: (row) => number(row.refused) },
     ], rows.slice(0, 50), (row) => `${row.name} ${row.user}`)),
-    rows.length > 50 && h("p.note", "These are the fullest 50. ", command("coord user limit"), " lists more."),
+    rows.length > 50 && h("p.note", "These are the 50 limits that are closest to being reached. ", command("coord user limit"), " lists more."),
   ];
 }
 
@@ -108,12 +108,12 @@ function spaceTable({ total, rows, leftOut }) {
     table([
       { title: "Prefix", cell: name },
       { title: "Keys", class: "number", cell: (row) => number(row.keys) },
-      { title: "Living", class: "number", cell: (row) => size(row.bytes) },
+      { title: "Live data", class: "number", cell: (row) => size(row.bytes) },
       { title: "Old versions", class: "number", cell: (row) => number(row.oldVersions) },
       { title: "History", class: "number", cell: (row) => size(row.historyBytes) },
       { title: "Share", class: "number share", cell: (row) => [`${Math.round(100 * share(row))} %`, meter(share(row))] },
     ], rows, (row) => `${row.kind} ${escapeKey(row.name)}`),
-    h("p.note", `In all ${count(total.keys, "key")}: ${size(total.bytes)} living, ${size(total.historyBytes)} of history.`,
+    h("p.note", `In total ${count(total.keys, "key")}: ${size(total.bytes)} of live data, ${size(total.historyBytes)} of history.`,
       leftOut > 0 && ` Not shown: ${count(leftOut, "smaller row")}.`),
   ];
 }

@@ -15,8 +15,8 @@ const micro = (us) => duration(us / 1000);
  * of one entry, from filling the whole chart.
  */
 const CHARTS = [
-  ["requestsPerS", "Requests a second", compact, 10],
-  ["syncUs", "Slowest sync", micro, 5000],
+  ["requestsPerS", "Requests per second", compact, 10],
+  ["syncUs", "Slowest disk sync", micro, 5000],
   ["lag", "Largest lag, in entries", compact, 20],
   ["sizeBytes", "Store size", size, 1],
 ];
@@ -39,7 +39,7 @@ function verdict({ state, summary, members: all, backupAgeS }) {
   return h("section.card.verdict", { class: tone },
     h("h2", { role: "status" }, icon(tone), printable(summary)),
     facts({
-      "Members that answer": `${all.filter((member) => member.isReachable).length} of ${all.length}`,
+      "Reachable members": `${all.filter((member) => member.isReachable).length} of ${all.length}`,
       "Last scheduled backup": backupAgeS === null ? "none" : `${seconds(backupAgeS)} ago`,
     }));
 }
@@ -63,9 +63,9 @@ function members(cluster) {
     { title: "Member", cell: name },
     { title: "Role", cell: ({ role }) => (role === "leader" ? badge(role, "info", "leader") : badge(role, "", "follower")) },
     { title: "State", cell: condition },
-    { title: "Lag", class: "number", hint: "Committed entries that it has not applied", cell: (one) => known(one.lag, number) },
-    { title: "Sync", class: "number", hint: "Mean time of its latest syncs of the log", cell: (one) => known(one.syncUs, micro) },
-    { title: "Round trip", class: "number", hint: "Least recent round trip to its nearest quorum", cell: roundTrip },
+    { title: "Lag", class: "number", hint: "Committed log entries that the member has not applied yet", cell: (one) => known(one.lag, number) },
+    { title: "Sync", class: "number", hint: "Mean duration of the member's recent disk syncs of the log", cell: (one) => known(one.syncUs, micro) },
+    { title: "Round trip", class: "number", hint: "Shortest recent round-trip time from the member to its nearest quorum", cell: roundTrip },
     { title: "Requests/s", class: "number", cell: (one) => known(one.requestsPerS, compact) },
     { title: "Store", class: "number", cell: store },
     { title: "Release", class: "number", cell: (one) => known(one.release, printable) },

@@ -88,8 +88,8 @@ function versions({ versions: all, next, compacted }, key, pair, route) {
       { title: "Size", class: "number", cell: (one) => (one.version ? size(one.value.length) : NONE) },
       { title: "Action", class: "number", cell: (one) => canRevert(one) && h("button.small", { onclick: () => revert(key, pair, one) }, "Revert to this") },
     ], all, (one) => one.modRevision),
-    owner && h("p.note", `This key belongs to the ${owner.kind} “${printable(keyOf(owner.name))}”, so it is not reverted here. `,
-      "“coord revert --with-queues-and-jobs” does that, and may repeat or lose work."),
+    owner && h("p.note", `This key belongs to the ${owner.kind} “${printable(keyOf(owner.name))}”, so it cannot be reverted on this page. `,
+      "“coord revert --with-queues-and-jobs” can revert it, but may repeat or lose work."),
     footer,
   ];
 }

@@ -46,7 +46,7 @@ function lockTable({ locks: all, nowMs }) {
 }
 
 function describe({ kind, permits, holderCount, waiterCount, waiters: [first] }) {
-  if (!holderCount) return `${kind}: a client of etcd waits for ${printable(first.behind) || "an older key"}${first.mayHold ? ", one of coord does not" : ""}`;
+  if (!holderCount) return `${kind}: an etcd client would wait for ${printable(first.behind) || "an older key"}${first.mayHold ? ", but a coord client would not" : ""}`;
   const what = kind === "semaphore" ? `semaphore, ${holderCount} of ${permits} taken` : kind === "read_write" ? "read-write lock" : kind;
   return waiterCount ? `${what}, ${count(waiterCount, "waiter")}` : what;
 }

@@ -26,6 +26,6 @@ function quotaTable(rows) {
       { title: "Used", class: "number share",
         cell: (row) => (row.isCounting ? "counting" : [`${Math.floor(100 * share(row))} %`, meter(Math.min(share(row), 1))]) },
     ], [...rows].sort((one, other) => share(other) - share(one)).slice(0, ROWS_MAX), (row) => escapeKey(row.prefix))),
-    rows.length > ROWS_MAX && h("p.note", `These are the fullest ${ROWS_MAX}. `, command("coord quota list"), " lists all."),
+    rows.length > ROWS_MAX && h("p.note", `These are the ${ROWS_MAX} quotas that are closest to their limit. `, command("coord quota list"), " lists all."),
   ];
 }

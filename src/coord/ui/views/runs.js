@@ -65,8 +65,8 @@ function parse(value) {
 function runTable(rows) {
   return table([
     { title: "Name", cell: ({ name }) => h("a.mono", { href: linkWith({ prefix: escapeKey(keyOf(name)) }), title: "Show its last runs" }, printable(keyOf(name))) },
-    { title: "For", cell: (run) => [h("span.mono", printable(run.id)), run.is_early === true && h(".detail", "early, by a wrong clock")] },
-    { title: "Status", cell: (run) => [badge(run.status, TONES.get(run.status)), run.isOverdue === true && badge("next is overdue", "warn"), run.error !== "" && h(".detail", printable(run.error))] },
+    { title: "For", cell: (run) => [h("span.mono", printable(run.id)), run.is_early === true && h(".detail", "ran too early, because a clock was wrong")] },
+    { title: "Status", cell: (run) => [badge(run.status, TONES.get(run.status)), run.isOverdue === true && badge("next run is overdue", "warn"), run.error !== "" && h(".detail", printable(run.error))] },
     { title: "Client", cell: (run) => printable(run.client) },
     { title: "Began", class: "number", cell: (run) => time(run.began_ms) },
     { title: "Took", class: "number", cell: (run) => (["succeeded", "failed"].includes(run.status) ? duration(run.took_ms) : NONE) },
