@@ -20,17 +20,17 @@ OPENING: Final = """# Commands
 *This page is made from `src/coord/cli/` by `make docs`.*
 
 Commands, flags, output and exit statuses are those of `etcdctl`, with additions.
-`coord COMMAND --help` prints what this page says of a command.
+`coord COMMAND --help` prints a command's section of this page.
 
-- A command may be shortened while it is the only one that begins so: `coord ver`.
-- Flags may stand anywhere on the line, as `--flag value` or `--flag=value`. After `--` nothing is a flag.
+- A command may be shortened to any unambiguous prefix: `coord ver`.
+- Flags may appear anywhere on the line, as `--flag value` or `--flag=value`. After `--` nothing is a flag.
 - A duration is `500ms`, `1m30s` or `1d`.
 """
 
 GLOBAL: Final = """## Global flags
 
 All commands that talk to a cluster take these flags, before or after the command.
-Without a flag its environment variable counts.
+If a flag is not given, its environment variable is used.
 """
 
 

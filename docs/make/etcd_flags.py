@@ -32,13 +32,13 @@ def page() -> str:
     parts = [
         OPENING.rstrip(),
         "## Translated",
-        f"These are the [settings](settings.md) of the same name: {_flags(sorted(SAME))}.",
-        _grouped(TRANSLATED, "is"),
+        f"These flags set the [settings](settings.md) of the same name: {_flags(sorted(SAME))}.",
+        _grouped(TRANSLATED, "translation"),
         "## Accepted without effect",
-        "The event `config.settings.ignored` lists those that a node was given.",
+        "The event `config.settings.ignored` lists which of these flags a node was given.",
         _grouped(WITHOUT_EFFECT, "because"),
         "## Refused",
-        "They are accepted when they are empty, `false` or `off`.",
+        "A node refuses these flags unless their value is empty, `false` or `off`.",
         _grouped({name: refusal.why for name, refusal in REFUSED.items()}, "because"),
     ]
     return "\n\n".join(parts) + "\n"

@@ -17,10 +17,10 @@ OPENING: Final = f"""# Log events
 
 *This page is made from `src/coord/observe/events.py` by `make docs`.*
 
-A node logs to stderr, one JSON object a line.
-On a terminal, or with `--log-format console`, the lines are text for people.
+A node logs to stderr, one JSON object per line.
+On a terminal, or with `--log-format console`, the lines are human-readable text.
 Elections, refusals and slow disks are events; requests are only counted, in the [metrics](metrics.md).
-Names of events and fields are stable: you can search and alert by them.
+Names of events and fields are stable: you can search and alert on them.
 
 Every line has these fields:
 
@@ -32,21 +32,21 @@ Every line has these fields:
 | `node` | name of the member (`--name`) |
 | `cluster` | id of the cluster; 0 until the node knows it |
 | `term`, `role` | Raft term and role of the member at that moment |
-| `seq` | number of the line in this process; it gives the order of lines with equal times |
+| `seq` | sequence number of the line in this process, which orders lines with equal times |
 
 - Ids are hexadecimal. Fields that end in `ms` are milliseconds. A field that does not apply is left out.
 - `seq` also counts the lines from `info` upwards that `--log-level` hides. The node keeps those in memory.
 - The node keeps no `debug` lines. The next line of a higher level counts them in `debug_lines`, so that `coord explain`
-  does not take their numbers for a gap.
-- The words of a `reason` or an `error` are for people. Some have a stable `reason_code` beside them:
+  does not mistake the skipped `seq` numbers for lost lines.
+- The text of a `reason` or an `error` is for people, and may change. Some come with a stable `reason_code`:
   {", ".join(f"`{code}`" for code in ReasonCode if code not in UNLOGGED_CODES)}.
-- Keys are escaped, and cut if they are long. Values are never logged.
-- Clients can cause *limited* events. At most {LIMITED_PER_S} a second are written; `suppressed` in the next one is the
-  number of those left out.
-- A *lasting* event repeats while a condition lasts. Only the first is written, with `began`. Then
-  `log.condition.ended` counts them. An event that usually comes once, such as a vote, has no `began`, and an end
-  only if it repeats.
-- A node never waits for its log. If nobody reads stderr, it keeps some lines in memory and drops the rest. Later
+- Keys are escaped, and truncated if they are long. Values are never logged.
+- A *limited* event is rate-limited, because clients can cause it. At most {LIMITED_PER_S} a second are written, and
+  `suppressed` in the next line of that event counts the dropped ones.
+- A *lasting* event repeats while a condition lasts. Only the first occurrence is written, with `began`. When the
+  condition ends, `log.condition.ended` counts the repeats. An event that usually occurs once, such as a vote, has no
+  `began`, and is followed by `log.condition.ended` only if it repeats.
+- A node never blocks on logging. If nobody reads stderr, it keeps some lines in memory and drops the rest. Later
   `log.lines.dropped` says how many.
 """
 

@@ -18,10 +18,10 @@ OPENING: Final = """# Metrics
 *This page is made from `src/coord/observe/metrics.py` by `make docs`.*
 
 Every node serves its metrics as Prometheus text at `/metrics` of its client URLs: `curl http://127.0.0.1:7379/metrics`.
-A metric that etcd has too is called as there, with `coord_` in place of `etcd_`. With `--etcd-metrics`, a node also
+A metric that etcd has too keeps etcd's name, with `coord_` in place of `etcd_`. With `--etcd-metrics`, a node also
 exports it under [etcd's name](#names-of-etcd). [Monitoring](../monitoring.md) has alerts and a dashboard.
 
-- Counters start at 0 with the process.
+- Counters restart at 0 when the process starts.
 - Some names end in `_total` though they are gauges, as in etcd.
 - A histogram has the series `…_bucket`, `…_sum` and `…_count`. The 99th percentile over five minutes is
   `histogram_quantile(0.99, rate(coord_disk_wal_fsync_duration_seconds_bucket[5m]))`.

@@ -63,13 +63,13 @@ with coord.connect_sync() as client:
 ```
 
 The functions from `version` to `lease_of` name what to compare, with `==`, `!=`, `<` or `>`.
-Those of `coord.op` make operations."""
+The functions of `coord.op` create the operations."""
 }
 
 ERRORS: Final = """## Errors
 
-All are in `coord.errors`. An `ApiError` comes from a node, a `ClientError` from the client. A `NodeError` ends a node:
-clients never get one. Wrong arguments raise `ValueError` or `TypeError`."""
+All are in `coord.errors`. An `ApiError` comes from a node, a `ClientError` from the client. A `NodeError` stops a node,
+and never reaches a client. Wrong arguments raise `ValueError` or `TypeError`."""
 
 TESTING: Final = """## Testing
 

@@ -15,7 +15,7 @@ OPENING: Final = """# Settings of a node
 
 `coord serve` takes each setting as a flag, as an environment variable, or as a line of the TOML file that
 `--config-file` names.
-A flag overrides a variable, and a variable overrides the file. These three do the same:
+A flag overrides a variable, and a variable overrides the file. These three lines are equivalent:
 
 ```sh
 coord serve --election-timeout=3s
@@ -25,7 +25,7 @@ echo 'election-timeout = "3s"' > coord.toml && coord serve --config-file=coord.t
 
 - A duration is `150ms`, `1h30m` or `1d`. A size is `64MiB`, `8Gi`, `10MB` or a number of bytes.
 - A list is comma separated; in the file it may also be a TOML array.
-- An empty variable counts as not set. One that begins with `COORD_` but is no setting is only logged.
+- An empty variable counts as not set. An unknown `COORD_` variable is logged and ignored.
 - With a wrong value the node does not start. The error names the setting, the value, where it was set, and what is
   allowed.
 
