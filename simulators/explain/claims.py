@@ -54,7 +54,9 @@ _SAVED_S: Final = 7.0
 """A power cut takes back the times of last life of so long."""
 _OVER_S: Final = 12.0
 """Members log the end of a condition when it has been quiet for ten seconds."""
-_LASTING: Final = re.compile("It still lasts|No end is logged|It is not back|No write succeeds")
+_LASTING: Final = re.compile(
+    "It is still ongoing|The logs do not show that it has ended|It has not come back|No write succeeds"
+)
 
 
 def facts_behind(incident: Incident, truth: Truth) -> list[Fact]:
@@ -137,8 +139,8 @@ def _false_pauses(incident: Incident, truth: Truth) -> Iterator[str]:
 def _false_power_cuts(incident: Incident, truth: Truth) -> Iterator[str]:
     began_s = incident.began_s - _LATE_S
     ended_s = incident.ended_s or inf
-    booted = _names("".join(re.findall(r"The hosts of (.*) booted", incident.summary)))
-    for name in sorted(booted | ({incident.node or ""} if "Its host has booted" in incident.summary else set())):
+    booted = _names("".join(re.findall(r"The hosts of (.*) rebooted", incident.summary)))
+    for name in sorted(booted | ({incident.node or ""} if "Its host has rebooted" in incident.summary else set())):
         # A simulated host boots in no time, and clocks are aligned only roughly.
         if not truth.find(["booted"], name, began_s - _SAVED_S, ended_s + 0.5):
             yield f"the host of {name} did not boot"
@@ -171,7 +173,7 @@ def _false_links(incident: Incident, truth: Truth) -> Iterator[str]:
 def _false_successors(incident: Incident, truth: Truth, facts: list[Fact]) -> Iterator[str]:
     """In these runs the lost cluster is always the one that stops."""
     olds = re.findall(r"to replace cluster (\w+)", incident.summary)
-    news = re.findall(r"(?:made|because) cluster (\w+)", incident.summary)
+    news = re.findall(r"(?:created|because) cluster (\w+)", incident.summary)
     olds += [incident.cluster] * (incident.kind == "cluster_stopped")
     if {int(one, 16) for one in olds} - set(truth.replaced) or {int(one, 16) for one in news} & set(truth.replaced):
         yield "not in that order"

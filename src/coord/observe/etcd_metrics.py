@@ -35,11 +35,11 @@ RENAMED: Final[Mapping[str, str]] = {
 """Maps etcd's name of a metric to coord's name, where the two differ. A node exports the metric under both names."""
 
 GRPC_FAMILIES: Final[Mapping[str, tuple[str, str]]] = {
-    "grpc_server_started_total": ("counter", "Calls of etcd's API that have begun, by gRPC or JSON."),
-    "grpc_server_handled_total": ("counter", "Calls that have ended; the label grpc_code is their status."),
-    "grpc_server_msg_received_total": ("counter", "Messages received in calls."),
-    "grpc_server_msg_sent_total": ("counter", "Messages sent in calls."),
-    "grpc_server_handling_seconds": ("histogram", "Time from the start of a call to its end."),
+    "grpc_server_started_total": ("counter", "etcd API calls started, over gRPC or JSON."),
+    "grpc_server_handled_total": ("counter", "etcd API calls completed. The label grpc_code is their status."),
+    "grpc_server_msg_received_total": ("counter", "Messages received in etcd API calls."),
+    "grpc_server_msg_sent_total": ("counter", "Messages sent in etcd API calls."),
+    "grpc_server_handling_seconds": ("histogram", "Duration of etcd API calls."),
 }
 """The Prometheus type and help text of each gRPC metric. These are exported without a `coord_` or `etcd_` prefix."""
 GRPC_CODES: Final = (

@@ -83,41 +83,50 @@ class Metrics:
     server_has_leader: int = _gauge("1 if this member knows a leader, else 0.")
     server_is_leader: int = _gauge("1 if this member is the leader, else 0.")
     server_is_learner: int = _gauge("1 if this member is a learner, which has no vote, else 0.")
-    server_leader_changes_seen_total: int = _counter("Changes of the leader that this member has seen.")
-    server_raft_term: int = _gauge("Raft term.")
+    server_leader_changes_seen_total: int = _counter("Leader changes that this member has seen.")
+    server_raft_term: int = _gauge("Current Raft term of this member.")
     server_proposals_committed_total: int = _gauge("Index of the last committed entry of the Raft log.")
     server_proposals_applied_total: int = _gauge("Index of the last applied entry of the Raft log.")
     server_proposals_pending: int = _gauge(
-        "Batches of writes that wait to be committed and applied. It grows if a disk or the quorum is too slow."
+        "Batches of writes waiting to be committed and applied. Grows if a disk or the quorum is too slow."
     )
     server_proposals_failed_total: int = _counter(
-        "Writes that this member refused because too many were waiting or it was stopping, and those that timed out "
-        "or lost their leader."
+        "Writes that failed: this member refused them because too many were pending or it was stopping, or they timed "
+        "out, or the leader was lost."
     )
     server_health_failures: int = _counter("Health checks that failed.")
     server_health_success: int = _counter("Health checks that passed.")
     server_alarms: dict[str, int] = field(
-        factory=dict, metadata=_describe("gauge", "1 for each alarm that is on: NOSPACE or CORRUPT.", "alarm")
+        factory=dict, metadata=_describe("gauge", "1 for each active alarm: NOSPACE or CORRUPT.", "alarm")
     )
-    server_split_brain: int = _gauge("1 if a predecessor or a successor of this cluster serves too, else 0.")
+    server_split_brain: int = _gauge(
+        "1 if a cluster and its restored or recovered replacement are both serving, and this member is in one of "
+        "them, else 0."
+    )
     server_auth_enabled: int = _gauge("1 if authentication is enabled, else 0.")
     server_certificate_ends_at_seconds: dict[str, int] = field(
         factory=dict,
         metadata=_describe(
             "gauge",
-            "When a certificate of the node, or a CA certificate, expires, in Unix time. "
-            "`programs` is the first certificate of a client that is due for renewal.",
+            "Expiry time of a node certificate or a CA certificate, in Unix time. With the label `programs`: the "
+            "earliest expiry among the client certificates that are due for renewal.",
             "used_for",
         ),
     )
     server_directory_unusable: dict[str, int] = field(
         factory=dict,
         metadata=_describe(
-            "gauge", "1 if a directory has been unwritable, unmounted or temporary since the start.", "setting"
+            "gauge",
+            "1 if the directory configured by the setting in the label has been unwritable, unmounted or temporary "
+            "ever since the node started.",
+            "setting",
         ),
     )
     server_ca_changed: int = field(
-        default=0, metadata=_describe("gauge", "1 in a pod if the Secret of the CA has changed, and needs an operator.")
+        default=0,
+        metadata=_describe(
+            "gauge", "In Kubernetes: 1 if the Secret that holds the CA has changed, and an operator must act."
+        ),
     )
     server_certificate_files_wrong: dict[str, int] = field(
         factory=dict,
@@ -126,7 +135,7 @@ class Metrics:
         ),
     )
     server_quota_backend_bytes: int = _gauge(
-        "Quota of the store (--quota-backend-bytes), -1 if there is none. Above it the NOSPACE alarm comes on."
+        "Quota of the store (--quota-backend-bytes), or -1 if there is none. Exceeding it raises the NOSPACE alarm."
     )
     server_id: dict[str, int] = field(
         factory=dict, metadata=_describe("gauge", "Always 1; the label is the id of this member.", "server_id")
@@ -150,12 +159,15 @@ class Metrics:
     network_peer_sent_failures_total: dict[str, int] = field(
         factory=dict,
         metadata=_describe(
-            "counter", "Messages to the member with the id in the label that found no link, or a full one.", "To"
+            "counter",
+            "Messages to the member with the id in the label that were dropped, because there was no connection to it "
+            "or the send buffer was full.",
+            "To",
         ),
     )
     network_peer_round_trip_time_seconds: dict[str, Histogram] = field(
         factory=dict,
-        metadata=_describe("histogram", "Time until the member with the id in the label answered a ping.", "To"),
+        metadata=_describe("histogram", "Round-trip time of pings to the member with the id in the label.", "To"),
     )
     network_client_grpc_received_bytes_total: int = _counter("Bytes received from clients of etcd's API.")
     network_client_grpc_sent_bytes_total: int = _counter("Bytes sent to clients of etcd's API.")
@@ -163,7 +175,7 @@ class Metrics:
         factory=dict,
         metadata=_describe(
             "gauge",
-            "Log entries that the member with the id in the label has not acknowledged. Only the leader has this.",
+            "Log entries that the member with the id in the label has not acknowledged. Only the leader reports this.",
             "remote",
         ),
     )
@@ -183,126 +195,174 @@ class Metrics:
         ),
     )
     disk_wal_size_bytes: int = _gauge("Size of all files of the Raft log.")
-    disk_wal_batches_total: int = _counter("Batches written to the Raft log; each costs one sync.")
+    disk_wal_batches_total: int = _counter(
+        "Batches of entries written to the Raft log. Each batch needs one disk sync."
+    )
     disk_wal_entries_total: int = _counter("Entries written to the Raft log.")
-    archive_pending_bytes: int = _gauge("Log entries that wait to be written to --archive-dir.")
-    archive_failing: int = _gauge("1 if the last write to --archive-dir failed, or if it hangs, else 0.")
+    archive_pending_bytes: int = _gauge("Size of the log entries waiting to be written to --archive-dir.")
+    archive_failing: int = _gauge("1 if the last write to --archive-dir failed or is hanging, else 0.")
     archive_missing_entries_total: int = _counter("Log entries that this member could not archive.")
 
     mvcc_db_total_size_in_bytes: int = _gauge("Size of the store's file. A repack or Defragment shrinks it.")
-    mvcc_db_total_size_in_use_in_bytes: int = _gauge("Part of the store's file that is in use. The quota counts this.")
-    mvcc_overlay_bytes: int = _gauge("Applied changes in memory that are not written to the store yet.")
+    mvcc_db_total_size_in_use_in_bytes: int = _gauge(
+        "Bytes of the store's file that are in use. This is the size that counts against the quota."
+    )
+    mvcc_overlay_bytes: int = _gauge(
+        "Size of the applied changes that are still in memory, and not yet written to the store's file."
+    )
     mvcc_current_revision: int = _gauge("Revision of the store on this member.")
     mvcc_compact_revision: int = _gauge("Revision of the last compaction.")
     mvcc_history_cut: dict[str, int] = field(
         factory=dict,
         metadata=_describe(
             "gauge",
-            "1 for an hour after this member, as the leader, has compacted history before its retention had passed. "
-            "The label names a user whose keys fill the store, or is empty.",
+            "1 for an hour after this member, as the leader, compacted history before the retention period had "
+            "passed, because a store was near its quota. The label is a user whose keys fill the store, or empty.",
             "user",
         ),
     )
-    mvcc_keys_total: int = _gauge("Keys that exist.")
-    mvcc_put_total: int = _counter("Puts applied, with those in transactions.")
-    mvcc_delete_total: int = _counter("Deletes applied, with those in transactions.")
-    mvcc_txn_total: int = _counter("Transactions applied. Those that only read are not counted.")
+    mvcc_keys_total: int = _gauge("Number of keys in the store.")
+    mvcc_put_total: int = _counter("Puts applied, including those in transactions.")
+    mvcc_delete_total: int = _counter("Deletes applied, including those in transactions.")
+    mvcc_txn_total: int = _counter("Transactions applied, excluding read-only ones.")
     mvcc_range_total: int = _counter("Reads of keys and ranges served.")
     mvcc_db_compaction_keys_total: int = _counter("Old versions of keys that compaction removed.")
     mvcc_watcher_total: int = _gauge("Open watches.")
-    mvcc_slow_watcher_total: int = _gauge("Unsynced watchers: they lag, and get events from the history.")
+    mvcc_slow_watcher_total: int = _gauge(
+        "Unsynced watchers, which have fallen behind and are served from the history."
+    )
     mvcc_events_total: int = _counter("Events sent to watches.")
 
-    lease_active: int = _gauge("Leases that exist. Only the leader counts them.")
+    lease_active: int = _gauge("Number of active leases. Only the leader counts them.")
     lease_granted_total: int = _counter("Leases granted.")
-    lease_revoked_total: int = _counter("Leases that ended, revoked or expired.")
-    lease_expired_total: int = _counter("Leases that this member, as the leader, let expire.")
+    lease_revoked_total: int = _counter("Leases that were revoked or expired.")
+    lease_expired_total: int = _counter("Leases that expired while this member was the leader.")
     lease_renewed_total: int = _counter("Keep-alives served. Only the leader serves them.")
     lease_checkpointed_total: int = _counter(
-        "Leases that missed a renewal, so that this member, as the leader, saved their remaining time."
+        "Leases whose remaining time this member, as the leader, checkpointed because they missed a renewal."
     )
 
-    quotas: int = _gauge("Quotas on prefixes. Each member has the figures of all.")
+    quotas: int = _gauge(
+        "Number of key prefixes that have a quota. Every member reports the quotas of the whole cluster."
+    )
     quota_used: dict[str, int] = field(
         factory=dict,
-        metadata=_describe("gauge", "The bytes or keys of the quota that is nearest to its limit of them.", "unit"),
+        metadata=_describe(
+            "gauge",
+            "Bytes or keys (see the label) in use under the prefix that is closest to its quota in that unit.",
+            "unit",
+        ),
     )
     quota_limit: dict[str, int] = field(
-        factory=dict, metadata=_describe("gauge", "That limit, or 0. `coord quota list` names the prefix.", "unit")
+        factory=dict,
+        metadata=_describe(
+            "gauge",
+            "Quota, in bytes or keys (see the label), of the prefix that is closest to its quota in that unit, or 0 "
+            "if there is none. `coord quota list` shows the prefix.",
+            "unit",
+        ),
     )
-    quota_refusals_total: int = _counter("Writes that the quota of a prefix has refused, at any member.")
-    queues: int = _gauge("Queues that the cluster knows. Each member has the figures of all queues and jobs.")
+    quota_refusals_total: int = _counter(
+        "Writes refused because they would exceed the quota of a key prefix, across all members."
+    )
+    queues: int = _gauge(
+        "Number of work queues in the cluster. Every member reports the queues and jobs of the whole cluster."
+    )
     queue_items: dict[str, int] = field(
         factory=lambda: dict.fromkeys(("waiting", "delayed", "running", "set_aside"), 0),
-        metadata=_describe("gauge", "Items of all queues: waiting, delayed, running or set_aside.", "state"),
+        metadata=_describe(
+            "gauge", "Items in all work queues, by state: waiting, delayed, running or set_aside.", "state"
+        ),
     )
-    queue_oldest_item_age_seconds: int = _gauge("Age of the oldest item that waits in any queue.")
-    jobs: int = _gauge("Jobs that the cluster knows.")
+    queue_oldest_item_age_seconds: int = _gauge("Age of the oldest item that is waiting in any work queue.")
+    jobs: int = _gauge("Number of jobs recorded in the cluster.")
     jobs_failing: int = _gauge("Jobs whose last finished run failed or was lost.")
-    jobs_overdue: int = _gauge("Periodic jobs whose next run has not begun in time.")
+    jobs_overdue: int = _gauge("Periodic jobs whose next run has not started on time.")
     queues_and_jobs_counted_at_seconds: int = _gauge(
-        "When this member last counted the queues and jobs, in Unix time; 0 if it has not. A count needs a quorum."
+        "When this member last updated the queue and job metrics, in Unix time, or 0 if it never has. An update needs "
+        "a quorum."
     )
 
-    backup_age_seconds: int = _gauge("Age of the last good scheduled backup, -1 if this member has made none.")
-    backup_size_bytes: int = _gauge("Size of that backup, if this process made it.")
-    backup_duration_seconds: float = _gauge("How long it took to write that backup and read it back.")
+    backup_age_seconds: int = _gauge("Age of the last successful scheduled backup, or -1 if this member has made none.")
+    backup_size_bytes: int = _gauge(
+        "Size of the last successful scheduled backup, if it was made since the node started."
+    )
+    backup_duration_seconds: float = _gauge("Time taken to write and verify the last successful scheduled backup.")
     backup_missed: int = _gauge("1 if the last scheduled backup failed, or if the next one is late, else 0.")
     backup_failures_total: int = _counter("Scheduled backups that failed.")
     # These two gauges are not exported until a backup has been reported to this process. The alert uses the last sample
     # that Prometheus has, so a 0 after a restart would hide the earlier report.
     backup_reported_at_seconds: int | None = _gauge(
-        "When `snapshot save --expect-every` last reported a backup to this process, in Unix time.", default=None
+        "When `snapshot save --expect-every` last reported a backup to this node, in Unix time. Absent until the "
+        "first report after the node starts.",
+        default=None,
     )
     backup_expected_every_seconds: int | None = _gauge(
-        "The time until the next backup according to that report, or 0 if none is expected.", default=None
+        "Expected interval between backups, as last reported by `snapshot save --expect-every`, or 0 if no further "
+        "backup is expected.",
+        default=None,
     )
 
-    client_connections: int = _gauge("Open connections of clients.")
+    client_connections: int = _gauge("Open client connections.")
     # This is really a counter. But parsers strip `_total` from a counter's name, and would then have two types for
     # `client_connections`.
-    client_connections_total: int = _gauge("Connections of clients accepted since the start.")
-    client_refused_total: int = _counter("Connections of clients refused.")
+    client_connections_total: int = _gauge("Client connections accepted since the node started.")
+    client_refused_total: int = _counter("Client connections refused.")
     client_requests_total: dict[str, int] = field(
         factory=_zeros, metadata=_describe("counter", "Requests received from clients.", "method")
     )
     client_errors_total: dict[str, int] = field(
         factory=_zeros,
-        metadata=_describe("counter", "Errors sent to clients of coord.v1; the label is the error's code.", "code"),
+        metadata=_describe(
+            "counter", "Errors sent to clients of coord's own protocol (coord.v1). The label is the error code.", "code"
+        ),
     )
     client_received_bytes_total: int = _counter("Bytes received from clients.")
-    client_sent_bytes_total: int = _counter("Bytes sent to clients of coord.v1.")
+    client_sent_bytes_total: int = _counter("Bytes sent to clients of coord's own protocol (coord.v1).")
     client_frames_received_total: int = _counter(
-        "Frames received from clients of coord.v1; each may have many requests."
+        "Frames received from clients of coord's own protocol (coord.v1). A frame can hold many requests."
     )
-    client_frames_sent_total: int = _counter("Frames sent to clients of coord.v1; each may have many replies.")
+    client_frames_sent_total: int = _counter(
+        "Frames sent to clients of coord's own protocol (coord.v1). A frame can hold many replies."
+    )
 
     user_limit: dict[str, int] = field(
         factory=dict,
         metadata=_describe(
             "gauge",
-            "For each limit of users, that of the user who is nearest to it. `coord user limit` has names.",
+            "For each type of per-user limit (see the label), the limit of the user who is closest to reaching it. "
+            "`coord user limit` shows the user names.",
             "limit",
         ),
     )
     user_limit_use: dict[str, int] = field(
-        factory=dict, metadata=_describe("gauge", "What that user uses of it at this member.", "limit")
+        factory=dict,
+        metadata=_describe(
+            "gauge",
+            "For each type of per-user limit (see the label), the usage on this member of the user who is closest to "
+            "reaching it.",
+            "limit",
+        ),
     )
     user_limit_delayed_total: dict[str, int] = field(
-        factory=dict, metadata=_describe("counter", "Requests that have waited for a limit of their user.", "limit")
+        factory=dict,
+        metadata=_describe("counter", "Requests that were delayed because their user had reached a limit.", "limit"),
     )
     user_limit_refused_total: dict[str, int] = field(
         factory=dict,
-        metadata=_describe("counter", "Requests and connections that a limit of their user refused.", "limit"),
+        metadata=_describe(
+            "counter", "Requests and connections that were refused because their user had reached a limit.", "limit"
+        ),
     )
 
-    loop_passes_total: int = _counter("Passes of the node's main loop.")
+    loop_passes_total: int = _counter("Iterations of the node's main loop.")
     loop_stalls_total: int = _counter(
-        "Steps of the main loop that took 50 ms or more. The machine is too busy, or there is a bug in coord."
+        "Steps that blocked the node's main loop for 50 ms or more. Either the machine is too busy, or there is a bug "
+        "in coord."
     )
 
     log_lines_lost_total: int = _counter(
-        "Lines of the log, those of the audit among them, that nobody read or that did not fit on the disk."
+        "Log lines, including audit lines, that were dropped because nothing read the output or the disk was full."
     )
 
     grpc_methods: dict[str, GrpcMethod] = field(factory=dict)
@@ -354,7 +414,7 @@ def _with_labels_of_etcd(metrics: Metrics) -> dict[str, tuple[str, Series]]:
     peers = [(f'Local="{local}",{remote}', one) for remote, one in _series("Remote", metrics.network_active_peers)]
     meaning = "Always 1; the label is the release of etcd whose API is served."
     return {
-        "network_active_peers": ("1 if this member is connected to the other one, else 0.", peers),
+        "network_active_peers": ("1 if this member is connected to the member in the label Remote, else 0.", peers),
         "server_version": (meaning, _series("server_version", {release: 1})),
         "cluster_version": (meaning, _series("cluster_version", {release.rpartition(".")[0]: 1})),
     }

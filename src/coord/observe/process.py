@@ -18,11 +18,11 @@ _RESIDENT_FIELD: Final = 21
 
 PROCESS_FIGURES: Final = {
     "process_cpu_seconds_total": ("counter", "CPU time that the node has used."),
-    "process_max_fds": ("gauge", "Largest number of open file descriptors that the node may have."),
+    "process_max_fds": ("gauge", "Maximum number of open file descriptors for the node."),
     "process_open_fds": ("gauge", "Open file descriptors."),
-    "process_resident_memory_bytes": ("gauge", "Memory in use, with the mapped parts of the store's file."),
-    "process_virtual_memory_bytes": ("gauge", "Address space."),
-    "process_start_time_seconds": ("gauge", "Time of the start, in Unix time."),
+    "process_resident_memory_bytes": ("gauge", "Resident memory, including memory-mapped parts of the store's file."),
+    "process_virtual_memory_bytes": ("gauge", "Virtual memory size of the process."),
+    "process_start_time_seconds": ("gauge", "Start time of the process, in Unix time."),
 }
 """The Prometheus type and help text of each process metric."""
 

@@ -14,7 +14,11 @@ from coord.observe.explain.event import Event, show_second
 from coord.observe.explain.logs import Logs, count_text
 
 COUNTED: Final = "log.rate.reached"
-_SAYS: Final = "clients caused too many lines of"
+_TOO_MANY_LINES: Final = "clients caused too many lines of"
+"""`is_about_counted_lines` recognizes the sentence by these words, so that a node can hide it from other users."""
+WITHOUT_LOCKS: Final = " without locks"
+"""Ends the `kind` of suppressed lines about leases that held no lock. Must not be reworded: `coord explain` since 0.8
+looks for it in the logs."""
 
 
 def counted_lines(
@@ -26,15 +30,15 @@ def counted_lines(
     """
     by_kind: dict[str, list[Event]] = defaultdict(list)
     for event in filter(matters, logs.named(COUNTED, until_s=until_s)):
-        if logs.end_of([event]) >= since_s and not event.text("kind").endswith("without locks"):
+        if logs.end_of([event]) >= since_s and not event.text("kind").endswith(WITHOUT_LOCKS):
             by_kind[event.text("kind")].append(event)
     for kind, events in by_kind.items():
         since = show_second((logs.start_of(events[0]) or events[0]).at_s)
         count = count_text(events)
-        pending = "" if count.isdigit() else " A node logs the whole count when that has stopped for a minute."
-        yield f"Since {since}, {_SAYS} {kind}. Only counted: {count}.{pending}"
+        pending = "" if count.isdigit() else " A node logs the final count once no such line has occurred for a minute."
+        yield f"Since {since}, {_TOO_MANY_LINES} {kind}. Log lines suppressed: {count}.{pending}"
 
 
 def is_about_counted_lines(sentence: str) -> bool:
     """Return whether `sentence` is one that `counted_lines` produced."""
-    return _SAYS in sentence
+    return _TOO_MANY_LINES in sentence

@@ -258,18 +258,21 @@ class Coverage:
         for node in sorted(nodes):
             runs = [run for run in self._runs[node] if any(one.has_info for one in run.stretches)]
             if not self._runs[node]:
-                yield f"The lines of {node} have no numbers (seq), so gaps cannot be found."
+                yield f"The log lines of {node} have no sequence numbers (seq), so missing lines cannot be detected."
             elif len(runs) < len(self._runs[node]):
                 quiet.append(node)
             yield from self._gaps_of(node, runs)
         if quiet:
-            yield f"Lines of the level info are missing for {listed(quiet)}. They show starts, stops and elections."
+            yield (
+                f"Info-level log lines are missing for {listed(quiet)}, so starts, stops and elections may not be "
+                "visible."
+            )
 
     def _gaps_of(self, node: str, runs: list[Run]) -> Iterator[str]:
         offset_s = self._offsets.get(node, 0.0)
         if runs and (first := runs[0].stretches[0]).first_seq > 1:
             lines = counted(first.first_seq - 1, "earlier line")
-            yield f"The log of {node} begins at {show_second(first.first_s - offset_s)}, without {lines}."
+            yield f"The log of {node} begins at {show_second(first.first_s - offset_s)}, and is missing {lines}."
         gaps = [
             (before.last_s - offset_s, after.first_s - offset_s, after.first_seq - 1 - seq)
             for (run, before), (later, after) in pairwise((run, one) for run in runs for one in run.stretches)
@@ -277,10 +280,13 @@ class Coverage:
         ]
         if gaps:
             lines = counted(sum(gap[2] for gap in gaps), "line")
-            yield f"The log of {node} lacks {lines} between {show_second(gaps[0][0])} and {show_second(gaps[-1][1])}."
+            yield (
+                f"The log of {node} is missing {lines} between {show_second(gaps[0][0])} and "
+                f"{show_second(gaps[-1][1])}."
+            )
         if hidden := sorted(self._hidden[node]):
             when = f"between {show_second(hidden[0][0])} and {show_second(hidden[-1][1])}"
-            yield f"The log of {node} may lack lines {when}: it does not fit what other lines tell."
+            yield f"The log of {node} may be missing lines {when}: it is inconsistent with other log lines."
 
 
 def _end_of(spans: list[Span], at_s: float) -> float:

@@ -340,7 +340,7 @@ class Explainer:
         if faults:
             newest = f"newest {_FAULTS_MAX} " if len(faults) > _FAULTS_MAX else ""
             self.unseen.append(
-                f"{label}These are the cluster's {newest}faults. Choose the time with --since and --until."
+                f"{label}The cluster's {newest}faults are shown instead. Select a time range with --since and --until."
             )
         return faults[-_FAULTS_MAX:] + restores + list(filter(question.is_told_by, findings))
 
@@ -358,7 +358,7 @@ class Explainer:
         self.notes += [label + text for text in round_trip_notes(logs, self._until_s)]
         if planned := leaders.planned_ends(logs):
             at = show_second(planned[0].began_s)
-            self.notes.append(f"{label}The logs end with an orderly stop of the cluster, at {at}.")
+            self.notes.append(f"{label}The logs end with a clean shutdown of the cluster, at {at}.")
         wanted = [
             one
             for one in logs.findings
@@ -373,15 +373,18 @@ class Explainer:
 
     def _left_out(self, clusters: list[str]) -> Iterator[str]:
         if len(clusters) > 1:
-            yield f"The logs are of {len(clusters)} clusters, which are explained apart: {listed(clusters)}."
+            yield f"The logs come from {len(clusters)} clusters, which are analyzed separately: {listed(clusters)}."
         if self._has_more_nodes:
-            yield f"Only the lines of {_NODES_MAX} nodes were read. Name fewer logs."
+            yield f"Only the log lines of {_NODES_MAX} nodes were read. Pass fewer logs."
         if self._may_miss_lock:
             about = self._question.about if self._question else "lock"
-            yield f"An expiry or a delete ended more locks than the log names. Leave out --{about} to see it."
+            yield (
+                f"A lease expiry or a delete removed more locks than its log line lists. Run without --{about} to see "
+                "that event."
+            )
         if self._dropped_until_s:
             until = show_second(max(self._dropped_until_s.values()))
-            yield f"There were too many events, so some before {until} were left out. Use --until for them."
+            yield f"There were too many events, so some before {until} were left out. Use --until to see them."
 
     def incidents(self) -> list[Incident]:
         """Return the incidents, oldest first. More lines may be fed afterwards."""

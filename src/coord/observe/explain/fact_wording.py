@@ -23,19 +23,19 @@ TOGETHER_S: Final = 5.0
 _SHOWN_MAX: Final = 10
 _EXAMPLES: Final = 3
 _BY: Final = {"txn": " in a transaction", "revert": " by undoing an earlier write", "import": " by an import"}
-_RESTORE_ACCESS: Final = "Give that program its access back, or stop it."
+_RESTORE_ACCESS: Final = "Restore that program's access, or stop the program."
 _ADVICE: Final[dict[str, str]] = {
-    Why.UNKNOWN: "The holder's own log may show more. A longer TTL outlasts short interruptions.",
+    Why.UNKNOWN: "The holder's own log may show more. A longer TTL lets a lease survive short interruptions.",
     Why.REFUSED: _RESTORE_ACCESS,
     Why.RESTORE: "Check that the program has a new session.",
-    Why.OUTAGE: "Fix the cause of that outage. A longer TTL outlasts short ones.",
+    Why.OUTAGE: "Fix the cause of that outage. A longer TTL lets a lease survive short outages.",
 }
 _ADVICE_BY_REPORT: Final = {
-    "paused": "Find out what paused that process. A longer TTL outlasts short pauses.",
+    "paused": "Find out what paused that process. A longer TTL lets a lease survive short pauses.",
     "blocked": "Move the blocking code to a thread, or give the session a longer TTL.",
     "refused": _RESTORE_ACCESS,
-    "unanswered": "Check that client's endpoints and its network. A longer TTL outlasts short outages.",
-    "ended": "No line says who ended that lease. Ask who else has used it.",
+    "unanswered": "Check that client's endpoints and its network. A longer TTL lets a lease survive short outages.",
+    "ended": "The logs do not show who revoked that lease, or whether it expired. Find out who else has used it.",
 }
 
 
@@ -60,7 +60,7 @@ def summary_of(facts: Facts) -> str:
         total = f" That deleted {keys:,} keys." if keys and all(one.keys for one in facts.losses) else ""
         sentences.append(f"In all, that happened {count:,} times, the last time at {last}.{total}")
     if is_long:
-        sentences.append("The revision before each write has the last values.")
+        sentences.append("The previous values can be read at the revision before each write.")
     if facts.older_summary:
         sentences.append(f'A node of an older release says: "{facts.older_summary}"')
     if emptied := [name for one in facts.losses for name in one.emptied]:
@@ -69,7 +69,7 @@ def summary_of(facts: Facts) -> str:
         sentences += _causes(facts.cause, facts.losses[0])
     if facts.other_expiries:
         others = f"{'At least ' if facts.may_have_more_expiries else ''}{counted(facts.other_expiries, 'other lease')}"
-        sentences.append(f"{others} with a lock or an instance expired within {TOGETHER_S:.0f} s.")
+        sentences.append(f"{others} with a lock or a service instance expired within {TOGETHER_S:.0f} s.")
     return printable(facts.label + " ".join(sentences))
 
 
@@ -78,7 +78,7 @@ def advice_of(facts: Facts) -> str:
     lost = [one for one in facts.losses if one.is_lost]
     if (cause := facts.cause) is not None and lost:
         advice = _ADVICE.get(cause.why) or _ADVICE_BY_REPORT.get(cause.detail, "")
-        return f"If that was this program, give it its access back. {advice}" if cause.refused_by else advice
+        return f"If the refused client was this holder, restore its access. {advice}" if cause.refused_by else advice
     if any(one.locks for one in lost):
         return "Check whether the work under that lock was finished."
     if lost:
@@ -88,7 +88,9 @@ def advice_of(facts: Facts) -> str:
     last = facts.losses[-1]
     if last.keys and last.how == How.EXPIRY:
         return "If these keys were not meant to expire, their program has to renew the lease."
-    return "Check whether that client meant to end all keys of the lease." if last.keys and last.lease else ""
+    return (
+        "Check whether that client meant to delete all keys attached to the lease." if last.keys and last.lease else ""
+    )
 
 
 def thing_of(name: str, *, is_election: bool = False) -> str:
@@ -184,7 +186,7 @@ def _act(loss: Loss) -> str:
             act = f"{who} changed {loss.key} by {loss.operation}"
         case How.OVERWRITE:
             act = f"{who} overwrote {keys or 'it'}" + (
-                f" and took it from the lease {loss.lease}" if loss.lease else ""
+                f" and detached it from the lease {loss.lease}" if loss.lease else ""
             )
         case _:
             own = "its key" if loss.is_lost else f"a key of {_things(loss)}"
@@ -216,7 +218,7 @@ def _details(loss: Loss, holder: str) -> Iterator[str]:
     if loss.is_doubtful:
         yield "The logs do not show whether what you asked about was among the deleted keys."
     if not loss.at_s:
-        yield "The store has no time for that write."
+        yield "The store has no timestamp for that write."
 
 
 def _is_match(author: Actor | None, holder: Actor | None) -> bool:
@@ -236,12 +238,12 @@ def _causes(cause: Cause, first: Loss) -> Iterator[str]:
         length = f"for {'at most ' if cause.is_upper_bound else ''}{span(cause.outage_s)}"
         yield f"The cluster was unavailable: no leader answered {length if cause.outage_s else 'in that time'}."
     elif cause.why == Why.UNKNOWN and first.how == How.EXPIRY:
-        yield "No renewal arrived, and nothing recorded shows why."
+        yield "No lease renewal arrived, and the logs do not show why."
     if cause.refused_by:
-        yield f"{cause.refused_by} refused a client of that user and host in that time ({cause.refusal})."
+        yield f"{cause.refused_by} refused a client with the same user and host during that time ({cause.refusal})."
     if cause.faulty:
         yield f"{listed(cause.faulty)} had a fault around that time."
     if cause.has_no_line:
-        yield "The line about that expiry is missing."
+        yield "The log line about that expiry is missing."
     if cause.lacking:
-        yield f"Lines of {listed(cause.lacking)} from that time are missing."
+        yield f"Log lines of {listed(cause.lacking)} from that time are missing."

@@ -53,7 +53,7 @@ def present_faults(logs: Logs, now: Present) -> Iterator[Finding]:
     lasting = [one for one in logs.findings if one.ended_s == inf and now.shows(one) is not False]
     for name, problem in sorted(now.problems.items()):
         if problem and not any(name == one.node or name in one.away for one in lasting):
-            advice = f"Check that {name} runs and can be reached, and read its log."
+            advice = f"Check that {name} is running and reachable, and read its log."
             yield Finding(
                 kind="not_ready",
                 node=name,
@@ -75,7 +75,7 @@ def present_faults(logs: Logs, now: Present) -> Iterator[Finding]:
             events=[],
         )
     for alarm in sorted({alarm for _, alarm in now.alarms} - {one.alarm for one in lasting}):
-        cause = f"The alarm {alarm} is on for {listed(sorted(name for name, one in now.alarms if one == alarm))}."
+        cause = f"The alarm {alarm} is active for {listed(sorted(name for name, one in now.alarms if one == alarm))}."
         advice = QUOTA_ADVICE if alarm == "NOSPACE" else CORRUPT_ADVICE
         yield Finding(
             kind="alarm", node=None, began_s=now.at_s, ended_s=inf, cause=cause, advice=advice, events=[], alarm=alarm

@@ -24,20 +24,32 @@ filtered."""
 ABOUT_LEASES: Final = (*EXPIRIES, REVOKED, AUDITED, REPORTED)
 """The events that report why a lease has ended."""
 LATER_CHANGE: Final = "The logs have only some of the writes, so a later change may be missing."
+"""Must not be reworded: `coord explain` since 0.9 compares it with the sentences that a node sends."""
+_NO_LINE_TELLS: Final = "No line tells how that {} was lost"
+"""Must not be reworded: `coord explain` since 0.9 drops a node's sentence that begins with these words, if the store's
+history has the answer."""
 _SHORT_STALL_S: Final = 2.0
 _LEASE_DIGITS_MIN: Final = 12
 """If the name in a question ends with a lease id of at least this many hex digits, it is taken to be that lease id with
 the client's namespace in front."""
 _UNKNOWN: Final = {
-    "lock": "The logs have nothing about a lock that its holder has released, or a session that it has closed. "
-    "A client before 0.8, or one of etcd, does not report why it gave up a session, and clients of etcd with the same "
-    "user and host cannot be told apart.",
-    "service": "The logs have nothing about an instance that its program has removed, as after a failed health check. "
-    "'coord history NAME/ --prefix' shows when its key was deleted.",
-    "key": "Without --audit, the logs have nothing about a put, a delete of single keys, or a key whose lease has "
-    "expired. 'coord history' shows when it changed, and who changed it.",
+    "lock": (
+        "Nothing is logged when a holder releases its lock or closes its session. etcd clients, and coord clients "
+        "before 0.8, do not report why they gave up a session, and etcd clients with the same user and host cannot be "
+        "told apart."
+    ),
+    "service": (
+        "Nothing is logged when a program removes its own instance, for example after a failed health check. "
+        "'coord history NAME/ --prefix' shows when its key was deleted."
+    ),
+    "key": (
+        "Without --audit, puts, deletes of single keys, and keys that expire with their lease are not logged. "
+        "'coord history' shows when the key changed, and who changed it."
+    ),
 }
-NAMESPACE_HINT: Final = "If the program has a namespace and you have none, give it too, as in --namespace shop/."
+NAMESPACE_HINT: Final = (
+    "If the program uses a namespace and you have not set one, pass it too, as in --namespace shop/."
+)
 SUBJECTS: Final = tuple(_UNKNOWN)
 
 
@@ -74,14 +86,14 @@ class Question:
     @property
     def unanswered(self) -> str:
         """The text to show if no log line answers the question."""
-        return f"No line tells how that {self.about} was lost. {NAMESPACE_HINT} {_UNKNOWN[self.about]}"
+        return f"{_NO_LINE_TELLS.format(self.about)}. {NAMESPACE_HINT} {_UNKNOWN[self.about]}"
 
     def outlasts_history(self, sentence: str) -> bool:
         """Return whether a node's caveat about its logs still applies once the store's history was consulted.
 
         The history makes two caveats obsolete: that a later change may be missing, and that no log line has the answer.
         """
-        return sentence != LATER_CHANGE and not sentence.startswith(self.unanswered.partition(".")[0])
+        return sentence != LATER_CHANGE and not sentence.startswith(_NO_LINE_TELLS.format(self.about))
 
     def with_doubt(self, incident: Incident) -> Incident:
         """Return the incident, with a caveat if its range delete may not have affected the name in question.

@@ -84,7 +84,9 @@ def _join_deaths(series: list[Finding]) -> Finding:
     return evolve(
         series[0],
         ended_s=ended_s,
-        length=f"That happened {len(series)} times in {span(ended_s - began_s)}. It was always back within {longest}.",
+        length=(
+            f"That happened {len(series)} times in {span(ended_s - began_s)}. Each time, it was back within {longest}."
+        ),
         events=[event for one in series for event in one.events],
         costs=[cost for one in series for cost in one.costs],
         elections=[event for one in series for event in one.elections],
@@ -112,7 +114,7 @@ def _join(logs: Logs, series: list[Finding]) -> Finding:
     cause = first.cause
     if any(one.cause != cause for one in proven):
         node = hub
-        cause = f"The {'link' if len(names) == 2 else 'links'} {where} failed."
+        cause = f"The {'connection' if len(names) == 2 else 'connections'} {where} failed."
         kind, cause = (kind, f"{cause} Cause unknown.") if kind == "unknown" else ("partition", cause)
     # If the end of one occurrence may be hidden in a gap in the logs, end it at its last event. Otherwise its open
     # interval would absorb all later occurrences.

@@ -14,7 +14,7 @@ from coord.observe.explain.logs import Finding, Logs, joined
 _SHARE_MIN: Final = 0.25
 """Slow-disk findings are merged only if their common period is at least this fraction of each one's duration. So a disk
 that hangs for a day keeps its own incident, even if all disks were briefly slow during that day."""
-_ADVICE: Final = "Check what these disks share: a host, a storage system, a limit of IOPS, or a job such as a backup."
+_ADVICE: Final = "Check what these disks share: a host, a storage system, an IOPS limit, or a job such as a backup."
 
 
 def with_disks_joined(logs: Logs, findings: Sequence[Finding]) -> list[Finding]:
@@ -59,6 +59,6 @@ def _join(logs: Logs, slow: list[Finding]) -> Finding:
         away=frozenset(name for one in slow for name in one.away),
         costs=[cost for one in slow for cost in one.costs],
         elections=[event for one in slow for event in one.elections],
-        lasting="A write still hangs." if any(one.lasting for one in slow) else "",
+        lasting="A write is still hanging." if any(one.lasting for one in slow) else "",
         times=joined(interval for one in slow for interval in one.intervals),
     )

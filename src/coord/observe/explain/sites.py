@@ -39,7 +39,7 @@ def round_trip_notes(logs: Logs, at_s: float) -> Iterator[str]:
         if not any(logs.is_removed(name, at_s) for name in pair)
     )
     if pairs:
-        yield f"Round trips, as last logged: {'; '.join(pairs)}."
+        yield f"Round-trip times between members, as last logged: {'; '.join(pairs)}."
 
 
 def with_sites_joined(logs: Logs, incidents: list[Incident]) -> list[Incident]:
@@ -80,7 +80,10 @@ def _distance_of_site(logs: Logs, names: set[str], at_s: float) -> float:
 
 def _join(parts: list[Incident], distance_s: float) -> Incident:
     names = listed(sorted(one.node for one in parts if one.node))
-    cause = f"{names} were lost together. They are {span(distance_s)} from the others, so a site may have failed."
+    cause = (
+        f"{names} became unavailable at the same time. Their round trip to the other members is {span(distance_s)}, "
+        "so a whole site may have failed."
+    )
     kinds = {one.kind for one in parts}
     kind = parts[-1].kind if len(kinds) == 1 or "quorum_lost" in kinds else "unknown"
     last = max(parts, key=lambda one: inf if one.ended_s is None else one.ended_s)

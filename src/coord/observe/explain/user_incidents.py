@@ -28,7 +28,7 @@ _RULES: Final = (
     quotas.exceeded_quotas,
     user_limits.limited_users,
 )
-_HIDDEN: Final = "(of others)"
+_HIDDEN: Final = "(name hidden)"
 
 
 @frozen
@@ -153,7 +153,7 @@ def own_incidents(
                 incidents.append(viewer.without_other_users(incident_of(narrowed, finding, None)))
             yield
     if omits_locks:
-        unseen.append("An expiry or a delete ended more locks than the log names.")
+        unseen.append("A lease expiry or a delete removed more locks than its log line lists.")
     if question is not None:
         unseen.append(LATER_CHANGE if incidents else question.unanswered)
     return sorted(incidents, key=lambda one: one.began_s), unseen

@@ -23,9 +23,9 @@ _LOSES_DATA: Final = re.compile(
 )
 """Matches advice that can lose data. It is needed only for text that an incident quotes from log events, because rules
 mark their own risky advice with the type `RiskyAdvice`."""
-_CHECK: Final = "First check with 'coord top' or 'coord endpoint status --cluster' that this still holds."
-_UNKNOWN_END: Final = "Lines are missing, so the logs do not show whether this is over."
-_RECOVER: Final = "Only if they are lost for good, run 'coord recover'."
+_CHECK: Final = "First check with 'coord top' or 'coord endpoint status --cluster' that the problem still exists."
+_UNKNOWN_END: Final = "Some log lines are missing, so the logs do not show whether this is over."
+_RECOVER: Final = "Run 'coord recover' only if those members are lost for good."
 
 
 def incident_of(logs: Logs, finding: Finding, now: Present | None) -> Incident:
@@ -39,7 +39,7 @@ def incident_of(logs: Logs, finding: Finding, now: Present | None) -> Incident:
         state = "It is over now."
     elif ended_s == inf and finding.began_s <= logs.replaced_s < inf:
         ended_s = logs.replaced_s
-        state = "A restored cluster has taken the place of this one."
+        state = "A restored cluster has replaced this cluster."
     elif ended_s == inf and (holds or not finding.events or logs.would_show_end(finding)):
         state = finding.lasting
         advice = finding.remedy or advice
@@ -104,4 +104,4 @@ def _without_new_leader(logs: Logs, finding: Finding, began_s: float, ended_s: f
     news = [one.name for one in near if one.node in witnesses]
     if not news:
         return "The leader did not change."
-    return "No new leader is known." if ended_s == inf and set(news) == {"raft.leader.lost"} else ""
+    return "The logs show no new leader." if ended_s == inf and set(news) == {"raft.leader.lost"} else ""

@@ -12,7 +12,7 @@ from typing import Final
 
 from attrs import evolve
 
-from coord.observe.explain.event import Event, counted, level_of, listed, show_second
+from coord.observe.explain.event import Event, level_of, listed, show_second
 from coord.observe.explain.evidence import own_fields
 from coord.observe.explain.facts import Actor, Facts, How, Loss
 from coord.observe.explain.logs import Finding, Logs, runs
@@ -164,7 +164,7 @@ def _action(logs: Logs, run: list[Event]) -> Finding:
     last = run[-1]
     cause = sentence_about(last, f"{_did(logs, last)}.")
     if len(run) > 1:
-        cause += f" It was the last of {counted(len(run), 'such action')}, at {show_second(last.at_s)}."
+        cause += f" That happened {len(run)} times, most recently at {show_second(last.at_s)}."
     return Finding(
         kind="action",
         node=None,
@@ -201,17 +201,17 @@ def _order(operation: str, asked: list[str]) -> str:
     """
     match operation, asked:
         case "cluster_version", ["0"]:
-            return "the newest cluster version that all members know"
+            return "the newest cluster version that all members support"
         case "cluster_version", [version]:
             return f"cluster version {version}"
         case "move_leader", ["0"]:
-            return "another leader"
+            return "a change of leader"
         case "snapshot", _:
             return "a backup"
         case "member_add", [urls, *is_learner]:
             return f"a new {'learner' if is_learner == ['True'] else 'member'} at {listed(_URL.findall(urls))}"
         case "member_update", [member, urls]:
-            return f"new peer URLs of the member {_in_hexadecimal(member)} ({listed(_URL.findall(urls))})"
+            return f"new peer URLs for the member {_in_hexadecimal(member)} ({listed(_URL.findall(urls))})"
         case "member_key", [member, *_]:
             return f"a change of the key of the member {_in_hexadecimal(member)}"
     return " ".join([operation, *map(_in_hexadecimal, asked)])

@@ -10,11 +10,12 @@ from coord.observe.explain.event import Event, listed, span
 from coord.observe.explain.logs import Finding, Logs, RiskyAdvice
 
 QUOTA_ADVICE: Final = (
-    "Run 'coord du' to see what fills it. Delete keys that nobody needs and compact, or raise --quota-backend-bytes."
+    "Run 'coord du' to see what fills the store. Delete keys that nobody needs and compact, or raise "
+    "--quota-backend-bytes."
 )
 CORRUPT_ADVICE: Final = RiskyAdvice(
-    "Compare the members with 'coord endpoint hashkv --cluster'. Replace the member that differs from a majority, if "
-    "one does. If no majority agrees, first find out which is right. Then run 'coord alarm disarm'."
+    "Compare the members with 'coord endpoint hashkv --cluster'. If a member differs from the majority, replace that "
+    "member. If no majority agrees, first find out which is right. Then run 'coord alarm disarm'."
 )
 _RAISED: Final = "alarm.state.raised"
 _SAME_ALARM_S: Final = 2.0
@@ -67,7 +68,7 @@ def full_quotas(logs: Logs) -> Iterator[Finding]:
             cause = f"The store of {listed(members)} reached its quota ({reasons[0]})."
         if ended_s < inf and logs.is_unbroken(run):
             cause += f" Writes that need space were refused for {span(ended_s - began_s)}."
-        lasting = "The alarm NOSPACE is on, so writes that need space are refused."
+        lasting = "The NOSPACE alarm is still active, so writes that need space are refused."
         yield Finding(
             kind=kind,
             node=None,
@@ -91,7 +92,7 @@ def corruptions(logs: Logs) -> Iterator[Finding]:
         if ended_s < inf and logs.is_unbroken(run):
             cause += f" Writes were refused for {span(ended_s - began_s)}."
         node = members[0] if len(members) == 1 else None
-        advice = "'coord endpoint hashkv --cluster' compares the data."
+        advice = "Compare the members' data with 'coord endpoint hashkv --cluster'."
         yield Finding(
             kind="alarm",
             node=node,

@@ -63,10 +63,14 @@ def _down_together(logs: Logs, began_s: float) -> Finding | None:
     causes = [one for one in causes if one.began_s < first_back_s]
     away = {name for one in causes for name in one.away}
     ended_s = back[0].at_s
-    cause = "All voters were down at once." if away == voters else f"Too few voters ran without {listed(sorted(away))}."
+    cause = (
+        "All voters were down at once."
+        if away == voters
+        else f"With {listed(sorted(away))} down, too few voters were running for a quorum."
+    )
     cause += f" The cluster was down for at most {span(ended_s - began_s)}."
     if len(booted := sorted({one.node or "" for one in causes if has_booted(one.events, one.began_s)})) > 1:
-        cause += f" The hosts of {listed(booted)} booted meanwhile, as after a power cut."
+        cause += f" The hosts of {listed(booted)} rebooted during that time, which suggests a power failure."
     events = [event for one in causes for event in one.events if event.name == DOWNTIME]
     events += [*back, *logs.named("cluster.leader.missing", since_s=began_s, until_s=ended_s)]
     return Finding(
@@ -117,9 +121,11 @@ def _back_alone(logs: Logs, down: Finding, latest: list[Finding]) -> Finding | N
     if name not in voters or _is_quorum(voters - gone, voters) or gone <= witnessed:
         return None
     missing = listed(sorted(gone))
-    cause = f"{name} is back, but has not reached {missing}. That leaves too few of the {len(voters)} voters."
+    cause = (
+        f"{name} is back, but has not reached {missing}. That leaves too few of the {len(voters)} voters for a quorum."
+    )
     if gone <= logs.nodes:
-        cause += " No log shows that they ran since."
+        cause += " The logs do not show the missing members running since then."
     dials = [one for one in logs.named("peer.link.failed", since_s=start.at_s) if logs.other(one) in gone]
     return Finding(
         kind="quorum_lost",

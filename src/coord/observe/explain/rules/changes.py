@@ -14,8 +14,8 @@ from coord.observe.explain.rules.times import LOADED_S
 RESTORED: Final = "cluster_restored"
 _CHANGES: Final = {
     "cluster.member.added": ("member_added", "was added"),
-    "cluster.member.promoted": ("member_promoted", "got a vote"),
-    "cluster.member.updated": ("member_updated", "got other peer URLs"),
+    "cluster.member.promoted": ("member_promoted", "was promoted to a voter"),
+    "cluster.member.updated": ("member_updated", "had its peer URLs changed"),
     "cluster.member.removed": ("member_removed", "was removed"),
     "node.membership.ended": ("member_removed", "was removed"),
 }
@@ -52,7 +52,7 @@ def member_changes(logs: Logs) -> Iterator[Finding]:
         names = frozenset(map(logs.name, founders))
         began_s = min(event.at_s, logs.events[0].at_s)
         ended_s = max([event.at_s, *(at_s for one in founders if (at_s := logs.joined_s(one)) < inf)])
-        cause = f"{listed(sorted(names))} founded the cluster."
+        cause = f"{listed(sorted(names))} bootstrapped the cluster."
         yield Finding(
             kind="cluster_founded",
             node=None,
@@ -101,7 +101,9 @@ def restores(logs: Logs) -> Iterator[Finding]:
             node=None,
             began_s=events[0].at_s,
             ended_s=events[-1].at_s,
-            cause=f"The cluster began with a restore or a recovery on {listed(sorted({one.node for one in events}))}.",
+            cause=(
+                f"The cluster was created by a restore or a recovery on {listed(sorted({one.node for one in events}))}."
+            ),
             advice="",
             events=events,
             is_change=True,

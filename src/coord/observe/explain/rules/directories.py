@@ -152,14 +152,15 @@ def _rollback(logs: Logs, name: str, run: list[Event]) -> Finding:
     if noticed := [one for one in run if one.name != STARTED and one.text("code") != "returning"]:
         later = logs.named("node.past.regained", "cluster.member.published", *LINK_UP, since_s=noticed[-1].at_s)
         back = [one for one in later if (logs.other(one) or one.node) == name][:1]
-        cause += " The others accepted it again." if back else ""
+        cause += " The other members accepted it again." if back else ""
         ended_s = max(ended_s, back[0].at_s) if back else inf
         run = run + back
     advice = (
-        f"Find out what rolled the disk of {name} back, such as a VM snapshot. Back up by 'coord snapshot' instead."
+        f"Find out what rolled back the disk of {name}, such as a VM snapshot. Use 'coord snapshot' for backups "
+        "instead."
     )
     alone = frozenset({name})
-    lasting = "It has no vote until the others accept it."
+    lasting = "It cannot vote until the other members accept it."
     return Finding(
         kind="disk_rollback",
         node=name,

@@ -160,7 +160,7 @@ def _lost_quorum(logs: Logs, began_s: float, known_s: float, until_s: float, cau
     ended_s = back[0].at_s if back else ended_s
     voters = logs.voters(began_s)
     away = sorted(voters.intersection(name for one in causes for name in one.away))
-    cause = f"Without {listed(away)}, too few of the {len(voters)} voters could reach each other."
+    cause = f"Without {listed(away)}, too few of the {len(voters)} voters could reach each other to form a quorum."
     if ended_s < inf:
         is_exact = ended_s < known_s + PROMPT_S and not any(one.is_unwitnessed for one in causes)
         is_exact &= any(one.began_s > began_s - _CAUSE_S for one in causes)
@@ -252,7 +252,7 @@ def leader_changes(logs: Logs) -> Iterator[Finding]:
             continue
         lost_s = max((one.at_s for one in lost), default=event.at_s)
         new = _leader(logs, event)
-        change = f"{new} took over from {old}" if new != old else f"{new} was elected again"
+        change = f"{new} took over from {old} as leader" if new != old else f"{new} was elected leader again"
         change += f" (term {event.term})."
         earlier = [one for one in events[-_ELECTION_EVENTS_MAX:] if one.term < event.term or one.at_s <= event.at_s]
         is_asked = any(
@@ -273,7 +273,7 @@ def leader_changes(logs: Logs) -> Iterator[Finding]:
                 change += _failover(logs, cause, old, event, _still_lost(lost, events, event))
             cause.costs.append(change)
         elif is_asked:
-            moved = f"{old} handed the leadership over to {new} (term {event.term}).{_distances(far, old, new)}"
+            moved = f"{old} transferred leadership to {new} (term {event.term}).{_distances(far, old, new)}"
             yield Finding(
                 kind="leader_moved",
                 node=new,
@@ -285,7 +285,7 @@ def leader_changes(logs: Logs) -> Iterator[Finding]:
                 is_change=True,
             )
         elif lost and not logs.is_removed(old, lost_s):
-            advice = f"Add the logs of all members, above all that of {old}."
+            advice = f"Run 'coord explain' with the logs of all members, especially that of {old}."
             summary = f"{change} Cause unknown."
             yield Finding(
                 kind="unknown",

@@ -35,7 +35,7 @@ with all of them."""
 _CHANGED: Final = {
     "user_delete": "deleted the user {user}",
     "user_password": "changed the password of {user}",
-    "user_key": "ended a certificate of {user}",
+    "user_key": "revoked a certificate of {user}",
     "user_revoke": "revoked the role {role} from {user}",
     "role_delete": "deleted the role {role}, which {user} had",
     "role_revoke": "removed the permission for {keys} from the role {role}, which {user} had",
@@ -52,10 +52,14 @@ def reported_rollbacks(logs: Logs) -> Iterator[Finding]:
         first = run[0]
         seen = int(first.number("seen"))
         found = int(first.number("found"))
-        cause = sentence_about(first, f"says that it had seen revision {seen}, and then found the cluster at {found}.")
+        cause = sentence_about(
+            first, f"reports that it had seen revision {seen}, but later found the cluster at revision {found}."
+        )
         if others := len({(one.text("client"), one.text("peer")) for one in run}) - 1:
-            cause += f" {counted(others, 'other client')} said the like."
-        cause += " That is only the word of a client. If it is true, the cluster has gone back, and has lost writes."
+            cause += f" {counted(others, 'other client')} reported something similar."
+        cause += (
+            " This is an unverified client report. If it is true, the cluster was rolled back, and has lost writes."
+        )
         yield Finding(
             kind="rollback_reported",
             node=None,
@@ -75,11 +79,11 @@ def dropped_history(logs: Logs) -> Iterator[Finding]:
         cause = f"A store was near its quota, so the history of all keys was compacted early{times}"
         cause += f", up to revision {int(last.number('revision'))}."
         if ages_s := [one.seconds("age_ms") for one in run if "age_ms" in one.line]:
-            cause += f" Only the last {span(min(ages_s))} stayed."
+            cause += f" Only the last {span(min(ages_s))} of history was kept."
         if last.number("retention_ms"):
-            cause += f" The retention is {span(last.seconds('retention_ms'))}."
+            cause += f" The configured retention is {span(last.seconds('retention_ms'))}."
         elif last.number("retention_revisions"):
-            cause += f" The retention is {last.number('retention_revisions'):.0f} revisions."
+            cause += f" The configured retention is {last.number('retention_revisions'):.0f} revisions."
         advice = "Run 'coord du' to see what fills the store. Write less, or raise --quota-backend-bytes."
         filled = logs.named("compaction.history.filled", since_s=run[0].at_s, until_s=last.at_s + _SEARCH_S)
         # List each group of users only once, with its most recent share of the written bytes.
@@ -88,7 +92,10 @@ def dropped_history(logs: Logs) -> Iterator[Finding]:
             cause += "".join(map(_heavy_writer, teams))
             users = sorted({user for one in teams for user in one.texts("users")})
             commands = listed(f"'coord user limit {shlex.quote(user)} --write-bytes 16Ki'" for user in users)
-            advice = f"Run {commands}, or set a lower rate if that limit exists. Or raise --quota-backend-bytes."
+            advice = (
+                f"Run {commands}, or set a lower rate if that limit is already set. Alternatively, raise "
+                "--quota-backend-bytes."
+            )
         yield Finding(
             kind="history_dropped",
             node=None,
@@ -103,7 +110,7 @@ def dropped_history(logs: Logs) -> Iterator[Finding]:
 def _heavy_writer(filled: Event) -> str:
     users = filled.texts("users")
     who = f"the user{'s' if len(users) > 1 else ''} {listed(users)}"
-    return f" {filled.number('percent'):.0f} % of the newest bytes were in the keys of {who}."
+    return f" {filled.number('percent'):.0f} % of the most recently stored bytes were in the keys of {who}."
 
 
 def large_deletes(logs: Logs) -> Iterator[Finding]:
@@ -207,7 +214,10 @@ def _lost_access(user: str, change: Event, refusals: list[Event]) -> Finding:
     cause += f": {first.text('reason').removeprefix('etcdserver: ').rstrip('.')}."
     advice = f"If the change was a mistake, undo it. Otherwise stop the programs that run as {user}."
     if change.text("operation") == "user_password":
-        advice = f"Give the programs of {user} the new password. 'coord user passwd --keep-old' avoids this."
+        advice = (
+            f"Give the programs of {user} the new password. Next time, use 'coord user passwd --keep-old' to keep the "
+            "old one valid meanwhile."
+        )
     return Finding(
         kind="access_lost",
         node=None,

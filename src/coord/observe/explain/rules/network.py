@@ -283,7 +283,7 @@ def _cut(logs: Logs, outages: list[Outage]) -> Finding:
     involved = frozenset(name for pair in pairs for name in pair)
     is_timed = ended_s < inf and all(logs.is_unbroken(one.events) for one in seen)
     found = partial(
-        Finding, began_s=began_s, ended_s=ended_s, events=events, members=involved, lasting="It still lasts.",
+        Finding, began_s=began_s, ended_s=ended_s, events=events, members=involved, lasting="It is still ongoing.",
         links=pairs, length=f"It lasted {span(ended_s - began_s)}." if is_timed else "",
     )  # fmt: skip
     # To decide which directions between the members still worked, look only at the time before the first link was
@@ -330,16 +330,21 @@ def _without_log(logs: Logs, name: str, outages: list[Outage]) -> Finding:
     is_timed = ended_s < inf and all(logs.is_unbroken(one.events) for one in outages)
     cause += f" for {span(ended_s - began_s)}." if is_timed and any(map(is_link_up, events)) else "."
     kind = "unknown"
-    advice = f"Check that {name} runs and can be reached, and add its log."
+    advice = f"Check that {name} is running and reachable, and run 'coord explain' with its log too."
     is_mute = not has_campaigned and not logs.has_logged(name, began_s + 1, ended_s)
     is_missed_by_all = {one.events[0].node for one in outages} >= logs.voters(began_s) - {name}
     if dials == {True} and ends == {"silent"} and is_mute and is_missed_by_all:
         kind = "member_paused"
         advice = pause_advice(name)
-        cause += " Its address accepted connections, so its process did not run, unless a proxy stands before it."
+        cause += (
+            " Its address accepted connections, so its process was probably paused, unless there is a proxy in front "
+            "of it."
+        )
     else:
-        cause += "".join([f" A dial failed with: {one.text('error')}." for one in events if one.text("error")][:1])
-        cause += f" Cause unknown: no line of {name} shows whether its process or the network failed."
+        cause += "".join(
+            [f" A connection attempt failed with: {one.text('error')}." for one in events if one.text("error")][:1]
+        )
+        cause += f" Cause unknown: no log line from {name} shows whether its process or the network failed."
     alone = frozenset({name})
     # Leave `links` empty for a member that is not back, so that the finding is not merged into a series of link
     # failures. The member may have died, and the series would hide that.
@@ -354,6 +359,6 @@ def _without_log(logs: Logs, name: str, outages: list[Outage]) -> Finding:
         events=events,
         members=alone,
         away=alone,
-        lasting="It still lasts.",
+        lasting="It is still ongoing.",
         links=links,
     )

@@ -33,13 +33,15 @@ this long."""
 _SHUTDOWN_S: Final = 2.0
 _SETUP_S: Final = 5.0
 _FINISHED: Final = "node.shutdown.finished"
-_ADD_LOG: Final = "Add the whole log of {0}."
-_READ_LOG: Final = "Read the last lines of the log of {0}, and mend what they name."
-_LOOK_AT_HOST: Final = "Look on the host of {0} for a kill, a lack of memory (dmesg) or a reboot."
+_ADD_LOG: Final = "Run 'coord explain' with the complete log of {0}."
+_READ_LOG: Final = "Read the last lines of the log of {0}, and fix the problem that they report."
+_LOOK_AT_HOST: Final = (
+    "Check on the host of {0} whether the process was killed, memory ran out (dmesg), or the host rebooted."
+)
 _HOST_CAUSES: Final = {
-    "watchdog": ("{0} hung, so the watchdog of systemd ended it.", "Check the disk and the host of {0}, and its log."),
+    "watchdog": ("{0} hung, so systemd's watchdog killed it.", "Check the disk and the host of {0}, and its log."),
     "memory": ("{0} was killed because it ran out of memory (OOM).", "Give {0} more memory, or raise MemoryMax=."),
-    "timeout": ("{0} took too long to start or stop, so systemd ended it at its timeout.", _READ_LOG),
+    "timeout": ("{0} took too long to start or stop, so systemd terminated it.", _READ_LOG),
 }
 _SECOND_BOOT: Final = 2
 _REMOVAL_LAG_S: Final = 10.0
@@ -131,10 +133,10 @@ def _ended(logs: Logs, down: Downtime) -> Finding:
         began_s = alive_s if is_unwitnessed else max(began_s, min(alive_s, first.at_s))
         events = [*events, saved]
         if kind == "member_died" and has_booted([saved], began_s):
-            cause += " Its host has booted since."
+            cause += " Its host has rebooted since."
     length = ""
     if is_unwitnessed and not saved:
-        cause += " No log shows when it ended, so the time is that of its return."
+        cause += " No log shows when it went down, so the time shown is when it came back."
     elif down.back and logs.is_removed(name, ended_s, slack_s=0):
         # The member was removed from the cluster before it came back. Leave the end of its downtime open, because
         # `Logs.add` then sets it to the time of the removal.
@@ -143,10 +145,10 @@ def _ended(logs: Logs, down: Downtime) -> Finding:
         length = f"It was back after {span(ended_s - began_s)}."
     elif ended_s < inf:
         length = f"It was back within {span(ended_s - began_s)}."
-    lasting = "It is not back."
+    lasting = "It has not come back."
     remedy = f"Start {name} again. {'' if kind == 'member_restarted' else advice}"
     if ended_s == inf and answers_without_serving(logs, name, events[-1].at_s):
-        lasting = "It answered again, but did not serve this cluster."
+        lasting = "It responded again later, but was not serving this cluster."
         remedy = _READ_LOG.format(name)
     elif down.start:
         remedy = _READ_LOG.format(name)
@@ -196,19 +198,23 @@ def _how_it_ended(logs: Logs, down: Downtime, lost: list[Event], state: str) -> 
     for cause in sorted(host.keys() & _HOST_CAUSES.keys(), key=list(_HOST_CAUSES).index):
         return "member_died", *_HOST_CAUSES[cause]
     if errors:
-        return "member_died", f"{{0}} ended because of an error: {errors[0]}.", _READ_LOG
+        return "member_died", f"{{0}} exited because of an error: {errors[0]}.", _READ_LOG
     if "stop" in host or any(one.name == STOPS[0] for one in signs):
         return _stopped(logs, down)
     is_orderly = ReasonCode.NODE_STOPPED in farewells or any(one.name in STOPS for one in signs)
     is_orderly |= state == "stopping" and not host
     is_orderly |= bool(down.start and not host and _has_own_log(logs, down) and _follows_a_shutdown(logs, down.start))
     if (is_orderly or ReasonCode.NODE_FAILED in farewells) and not host and _may_be_removed(logs, down):
-        return "unknown", "{0} ended by itself. Cause unknown: it may have been stopped or removed.", _ADD_LOG
+        return (
+            "unknown",
+            "{0} exited. Cause unknown: it may have been stopped, or removed from the cluster.",
+            _ADD_LOG,
+        )
     if is_orderly:
         return _stopped(logs, down)
     if ReasonCode.NODE_FAILED in farewells:
-        return "member_died", "{0} ended because of an error.", _READ_LOG
-    died = "The process of {0} died without a shutdown."
+        return "member_died", "{0} exited because of an error.", _READ_LOG
+    died = "The process of {0} died without a clean shutdown."
     if exited := host.get("exit"):
         return "member_died", f"{died} systemd says: {exited.text('text').rstrip('.')}.", _LOOK_AT_HOST
     # A process that shuts down cleanly announces that in its log, and on each link that it opened. So a link that ends
@@ -220,9 +226,13 @@ def _how_it_ended(logs: Logs, down: Downtime, lost: list[Event], state: str) -> 
     is_abrupt &= not farewells
     if (is_abrupt or _would_show_shutdown(logs, down)) and not any(one.reason_code in FAREWELLS for one in told):
         return "member_died", died, _LOOK_AT_HOST
-    what = "The port of {0} refused connections." if any(one.name == GONE for one in signs) else "{0} closed its links."
+    what = (
+        "The port of {0} refused connections."
+        if any(one.name == GONE for one in signs)
+        else "{0} closed its connections to the other members."
+    )
     what = "{0} was started again." if down.start else what
-    return "unknown", f"{what} Cause unknown: no log shows how its process ended.", _ADD_LOG
+    return "unknown", f"{what} Cause unknown: no log shows why its process exited.", _ADD_LOG
 
 
 def _follows_a_shutdown(logs: Logs, start: Event) -> bool:
@@ -304,10 +314,10 @@ def _stopped(logs: Logs, down: Downtime) -> tuple[str, str, str]:
         starts = [one for one in logs.named("node.process.started", until_s=down.back.at_s) if one.node == down.member]
         old = [one.text("version") for one in starts if one.at_s < down.signs[0].at_s]
         if old and old[-1] != (new := starts[-1].text("version")):
-            return "member_upgraded", f"{{0}} went from coord {old[-1]} to {new}.", ""
+            return "member_upgraded", f"{{0}} was restarted, and changed from coord {old[-1]} to {new}.", ""
     forced = [f" Its shutdown was cut short: {one.text('reason')}." for one in down.signs if one.name == STOPS[1]]
-    cause = f"{{0}} was stopped.{forced[0]}" if forced else "{0} was stopped in order."
-    return "member_restarted", cause, "Nothing needs to be done, if this was planned."
+    cause = f"{{0}} was stopped.{forced[0]}" if forced else "{0} was shut down cleanly."
+    return "member_restarted", cause, "If this was planned, no action is needed."
 
 
 def _cost_the_lead(logs: Logs, stall: Event) -> bool:

@@ -23,9 +23,11 @@ def exceeded_quotas(logs: Logs) -> Iterator[Finding]:
         for run in runs(events, _GAP_S, by_node=False):
             last = run[-1]
             use = f"{last.number('used'):,.0f} of {last.number('limit'):,.0f} {last.text('unit')}"
-            cause = f"The quota of {prefix} refused writes of {listed(map(who_of, run))}. "
+            cause = (
+                f"Writes by {listed(map(who_of, run))} were refused, because they would exceed the quota of {prefix}. "
+            )
             cause += f"The prefix used {use}. Refusals: {count_text(run)}."
-            advice = "See with 'coord du' what fills the prefix. Delete keys that nobody needs, or raise its quota."
+            advice = "Run 'coord du' to see what fills the prefix. Delete keys that nobody needs, or raise its quota."
             ended_s = max(logs.end_of([event]) for event in run)
             yield Finding(
                 kind="quota_exceeded",

@@ -17,15 +17,22 @@ _COPIED: Final = ("copied", "earlier-start")
 _PASSING_S: Final = 10.0
 """Some refusals of a peer's connection, whose codes are listed in `_PASSING`, are normal during a start or a membership
 change, until all members have learned of it. They become an incident if they last this long."""
-_RELOADED: Final = "Nodes read new files themselves."
+_RELOADED: Final = "Nodes reload changed TLS files automatically."
 _TLS_ADVICE: Final[dict[str, str]] = {
-    ReasonCode.TLS_SETTINGS: "Compare the TLS settings of both sides: http:// or https://, and the files.",
+    ReasonCode.TLS_SETTINGS: (
+        "Compare the TLS settings of both sides: the URL scheme (http:// or https://), and the certificate, key and "
+        "CA files."
+    ),
     # The advice names two possible fixes, because the other side often does not say why it rejected the certificate,
     # and a new certificate would not help if its CA file is wrong.
-    ReasonCode.OWN_CERTIFICATE: "Check that the other side has the CA of that certificate in its CA file. "
-    f"If it has, renew or replace the certificate. {_RELOADED}",
-    ReasonCode.PEER_CERTIFICATE: "Renew or replace that certificate. Add its CA to the CA file only if you trust "
-    f"everybody who has a certificate from that CA. {_RELOADED}",
+    ReasonCode.OWN_CERTIFICATE: (
+        "Check that the other side has the CA of that certificate in its CA file. If it does, renew or replace the "
+        f"certificate. {_RELOADED}"
+    ),
+    ReasonCode.PEER_CERTIFICATE: (
+        "Renew or replace that certificate. Add its CA to the CA file only if you trust everyone who has a "
+        f"certificate from that CA. {_RELOADED}"
+    ),
 }
 _CHANGE_SEARCH_S: Final = 3 * _PASSING_S
 """A membership change can cause refusals for this long afterwards."""
@@ -56,7 +63,7 @@ def refused_certificates(logs: Logs) -> Iterator[Finding]:
         later = logs.named(*LINK_UP, since_s=run[-1].at_s - ROUNDING_S)
         back = [one for one in later if (one.node, logs.other(one)) == (run[-1].node, logs.other(run[-1]))]
         back = [one for one in back if one.name == "peer.link.opened"][:1]
-        cause = f"TLS between {name} and {listed(sorted(pairs.keys() - {name}))} was refused. "
+        cause = f"TLS connections between {name} and {listed(sorted(pairs.keys() - {name}))} were refused. "
         cause += f"{told.node} says: {_tls_reason(told)}."
         alone = frozenset({name})
         ended_s = back[0].at_s if back else logs.end_of(run)
@@ -84,7 +91,7 @@ def refused_certificates(logs: Logs) -> Iterator[Finding]:
             callers[event.text("peer").rpartition(":")[0], _tls_reason(event)].append(event)
     for (host, _), events in callers.items():
         for run in runs(events, RETRIES_S, by_node=False):
-            cause = f"TLS with a caller at {host or 'an unknown address'} failed at {listed(one.node for one in run)}: "
+            cause = f"TLS connections from {host or 'an unknown address'} failed on {listed(one.node for one in run)}: "
             cause += f"{_tls_reason(run[0])}. Refused connections: {count_of(run)}."
             yield Finding(
                 kind="tls_refused",
@@ -125,13 +132,13 @@ def refused_peers(logs: Logs) -> Iterator[Finding]:
             refusing = listed(sorted(by for one, by in sides if one == name))
             text = f"{refusing} refused {name} ({code}): {reason.rstrip('.')}."
             alone = frozenset({name})
-            remedy = "Mend what the refusal names."
+            remedy = "Fix the problem given as the reason for the refusal."
             # If a process on a copied data directory was refused, the real member keeps running, so it is not
             # unavailable.
             away = frozenset() if code in _COPIED else alone
             # Choose the sentence for a refusal with no logged end. A refused process on a copied data directory exits
             # by itself, so do not claim that its refusal still lasts.
-            lasting = "It still lasts." if away else "No end is logged."
+            lasting = "It is still ongoing." if away else "The logs do not show that it has ended."
             yield Finding(
                 kind="peer_refused",
                 node=None if code == "malformed" else name,

@@ -86,7 +86,7 @@ def slow_disks(logs: Logs) -> Iterator[Finding]:
         cause = f"{name}'s disk took {span(longest_s)} for one {what}."
         hung = [one for one in run if one.name == _STUCK and logs.end_of([one]) == inf]
         if hung or all(one.name in (_STUCK, "raft.leader.stuck") for one in run):
-            cause = f"{name}'s disk hung: a write had not ended after {span(longest_s)}."
+            cause = f"{name}'s disk hung: a write had not completed after {span(longest_s)}."
         if count_of(syncs) > 1:
             cause += f" {count_of(syncs)} syncs were slow."
         alone = frozenset({name})
@@ -94,11 +94,11 @@ def slow_disks(logs: Logs) -> Iterator[Finding]:
         # no heartbeats.
         away = alone if any(event.name in STALLS and event.seconds() >= LONG_STALL_S for event in run) else frozenset()
         advice = f"Check the disk of {name}."
-        lasting = "It still hangs." if hung else ""
+        lasting = "The write is still hanging." if hung else ""
         kind = "slow_disk"
         if not any(_excludes_pause(logs, event) for event in run):
             kind = "unknown"
-            cause = f"{cause} Lines are missing, so the cause may also be a pause of {name}."
+            cause = f"{cause} Log lines are missing, so the cause may instead be that the process of {name} was paused."
         yield Finding(
             kind=kind,
             node=name,
@@ -141,7 +141,7 @@ def full_disks(logs: Logs) -> Iterator[Finding]:
             alarms = logs.named("alarm.state.raised", since_s=began_s - LOADED_S, until_s=ended_s)
             if alarms := [one for one in alarms if one.reason_code == ReasonCode.DISK_FULL]:
                 cause += " The cluster refused writes that need space."
-            advice = f"Free space on the disk of {name} outside its data directory, or give it a larger one."
+            advice = f"Free space on the disk of {name} outside its data directory, or give it a larger disk."
             yield Finding(
                 kind="disk_full",
                 node=name,
@@ -187,7 +187,7 @@ def _costliest(logs: Logs, run: list[Event]) -> Event | None:
 def _time_taken(event: Event) -> str:
     what = " of ".join(filter(None, [event.text("operation"), event.key("prefix", is_beginning=True)]))
     share = f"{event.number('client_percent'):.0f} % of the time of {event.node}"
-    return f"The costliest requests came from {who_of(event)}, and took {share}{f' ({what})' if what else ''}."
+    return f"The most expensive requests came from {who_of(event)}, and took {share}{f' ({what})' if what else ''}."
 
 
 def overloads(logs: Logs) -> Iterator[Finding]:
@@ -208,18 +208,18 @@ def overloads(logs: Logs) -> Iterator[Finding]:
             continue
         nodes = sorted({event.node for event in run})
         worst = max(run, key=lambda event: event.number("requests"))
-        cause = f"{listed(nodes)} had more work than time"
-        cause += f", with {worst.number('requests'):.0f} requests a second." if worst.number("requests") else "."
+        cause = f"{listed(nodes)} could not keep up with the load"
+        cause += f" ({worst.number('requests'):.0f} requests per second)." if worst.number("requests") else "."
         if stalls := [event.seconds() for event in run if event.name in STALLS]:
-            cause += f" One step took {span(max(stalls))}."
+            cause += f" A single step blocked the main loop for {span(max(stalls))}."
         advice = "Slow the busiest clients down, or spread them over the members. 'coord clients' lists them."
         if costliest is not None:
             cause += f" {_time_taken(costliest)}"
-            advice = "Have that client ask less often, or for fewer keys."
+            advice = "Make that client send fewer requests, or request fewer keys."
             if costliest.text("operation") == "range":
                 advice += " A sorted range reads all its keys, even with a limit."
         elif clients := worst.texts("clients"):
-            cause += f" Most came from {'; '.join(clients[:_CLIENTS_SHOWN])}."
+            cause += f" Most requests came from {'; '.join(clients[:_CLIENTS_SHOWN])}."
         away = frozenset(event.node for event in run if event.name in STALLS)
         began_s = run[0].at_s - run[0].seconds()
         latest = {event.node: event for event in run if event.name not in STALLS}.values()

@@ -27,8 +27,8 @@ def slow_readers(logs: Logs) -> Iterator[Finding]:
         if any(event.name == "watch.client.lagging" for event in run):
             cause += " Its watches fell behind."
         if any(event.name != "watch.client.lagging" for event in run):
-            cause += f" {run[0].node} closed its connection."
-        advice = "Let that client read faster, or watch fewer keys. 'coord clients' shows how far behind it is."
+            cause += f" {run[0].node} closed that client's connection."
+        advice = "Make that client read faster, or watch fewer keys. 'coord clients' shows how far behind it is."
         yield Finding(
             kind="slow_reader",
             node=None,

@@ -44,9 +44,9 @@ def waiting_starts(logs: Logs) -> Iterator[Finding]:
         if last.name == "node.arrival.waiting" and is_last:
             cause = f"{name} has an empty data directory, and waited for its peers: {'; '.join(last.texts('reasons'))}."
             advice = (
-                "Start the other members, or mend what the text names. Check that the data disks are mounted. "
-                "If all members have lost their data, stop them, "
-                "and restore a backup with 'coord init --from BACKUP' or 'coord snapshot restore'."
+                "Start the other members, or fix the reported problem. Check that the data disks are mounted. If all "
+                "members have lost their data, stop them, and restore a backup with 'coord init --from BACKUP' or "
+                "'coord snapshot restore'."
             )
             yield Finding(
                 kind="warning",
@@ -70,16 +70,20 @@ def _failed_start(logs: Logs, name: str, events: list[Event], ended_s: float) ->
     last_s = events[-1].at_s
     advice = ""
     if _is_second(logs, events[-1]):
-        cause = f"{cause} Another process of {name} ran meanwhile."
+        cause = f"{cause} Another process of {name} was running at the time."
         ended_s = last_s
         alone = frozenset()
-        advice = "Leave that one and its data alone, if it serves."
+        advice = "If that other process is serving, leave it and its data alone."
     elif ended_s < inf:
         # The member was seen running after its failed start. Say that a later start succeeded only if its log shows
         # one, because otherwise an earlier process may have been running all along.
         ready = logs.named("node.service.ready", since_s=last_s, until_s=ended_s + LOADED_S)
-        cause += " A later start succeeded." if any(one.node == name for one in ready) else f" {name} ran later."
-    remedy = f"Mend what the error names, and start {name} again."
+        cause += (
+            " A later start succeeded."
+            if any(one.node == name for one in ready)
+            else f" {name} was seen running later."
+        )
+    remedy = f"Fix the cause of the error, and start {name} again."
     return Finding(
         kind="start_failed",
         node=name,

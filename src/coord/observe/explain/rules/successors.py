@@ -36,8 +36,8 @@ def stopped_members(logs: Logs) -> Iterator[Finding]:
         for run in runs([one for one in stops if one.text("chosen") == chosen], _REPEAT_S, by_node=False):
             names = frozenset(one.node for one in run)
             back = logs.named("node.cluster.resumed", since_s=run[-1].at_s)[:1]
-            cause = f"{listed(sorted(names))} stopped serving, because cluster {chosen} serves in place of this one."
-            cause += " Then this cluster was chosen again." if back else ""
+            cause = f"{listed(sorted(names))} stopped serving, because cluster {chosen} has replaced this cluster."
+            cause += " Later, this cluster was chosen to serve again." if back else ""
             ended_s = back[0].at_s if back else inf
             events = [*_meetings(logs, run[0].at_s - _REPEAT_S, ended_s), *run, *back]
             remedy = RiskyAdvice(f"{run[-1].node} says: {run[-1].text('remedy')}.")
@@ -51,7 +51,7 @@ def stopped_members(logs: Logs) -> Iterator[Finding]:
                 events=events,
                 members=names,
                 away=names,
-                lasting="No later choice is logged.",
+                lasting="The logs do not show this cluster being chosen to serve again.",
                 remedy=remedy,
             )
 
@@ -71,12 +71,15 @@ def other_clusters(logs: Logs) -> Iterator[Finding]:
             old = met[0].text("old")
             new = met[0].text("new")
             urls = listed(one.text("url") for one in met)
-            cause = f"A recovery or a restore made cluster {new} to replace cluster {old}. The two met at {urls}. "
-            advice = "Check with 'coord endpoint health' at all hosts that only one of the two serves. "
-            advice += "If both do, run 'systemctl stop coord' on all hosts of the one that you give up."
+            cause = (
+                f"A recovery or a restore created cluster {new} to replace cluster {old}. The two clusters came into "
+                f"contact at {urls}. "
+            )
+            advice = "Run 'coord endpoint health' on all hosts to check that only one of the two clusters is serving. "
+            advice += "If both are, run 'systemctl stop coord' on all hosts of the cluster that you are abandoning."
         if stopped:
-            cause += f"{listed(stopped)} stopped serving for another cluster."
-            advice += " The log of a stopped member says how it rejoins."
+            cause += f"{listed(stopped)} stopped serving in favor of another cluster."
+            advice += " The log of a stopped member explains how to make it rejoin."
         began_s = min(one.at_s - one.seconds("lasted_ms") for one in run)
         ended_s = max(logs.end_of([one]) for one in run)
         yield Finding(

@@ -113,11 +113,16 @@ def _finding(logs: Logs, name: str, run: list[Event], *, lasts: bool) -> Finding
     examples = {one.text("error") or one.text("reason") or one.host: one for one in sorted(run, key=Event.seconds)}
     texts = "; ".join(own_fields(logs, event) for event in list(examples.values())[-_TEXTS_MAX:])
     cause += f" ({texts})." if texts else "."
-    meaning = CATALOGUE[name].meaning if name in CATALOGUE else "This release of coord does not know that event."
+    meaning = (
+        CATALOGUE[name].meaning if name in CATALOGUE else "This release of coord has no description of that event."
+    )
     if name in ("peer.hello.refused", "peer.link.refused"):
         # This refusal of a peer's connection is harmless, or the rule `refused_peers` would have reported it. Add a
         # caution, because the refusal's own text may tell the user to empty the data directory of a healthy member.
-        meaning = "Starts, cuts and changes of members cause this for a moment. Follow its text only if it goes on."
+        meaning = (
+            "This refusal is normal for a short time during node starts, network partitions and membership changes. "
+            "Follow the advice in its reason only if it persists."
+        )
     is_passing = name in SAYS and name != "client.connection.refused" and not (lasts or _may_lack_quorum(logs, run[-1]))
     is_passing &= not (name == "peer.connection.refused" and any(one.number("status") in _WRONG_PORT for one in run))
     is_passing |= name.startswith(_OF_FAULTS) and _follows_faults(logs, run)
@@ -126,7 +131,11 @@ def _finding(logs: Logs, name: str, run: list[Event], *, lasts: bool) -> Finding
     # Say that it still lasts only if some event would have ended the condition at once. Other conditions are logged as
     # ended only after a quiet period, so they may already be over. A member without a leader logs little, so its log
     # may also have been cut short unnoticed.
-    state = "It still lasts." if name in CONDITIONS and CONDITIONS[name].until and not lasts else "No end is logged."
+    state = (
+        "It is still ongoing."
+        if name in CONDITIONS and CONDITIONS[name].until and not lasts
+        else "The logs do not show that it has ended."
+    )
     node = nodes[0] if len(nodes) == 1 else None
     lasting = "" if is_minor or ended_s < inf else state
     return Finding(

@@ -13,7 +13,7 @@ from coord.observe.explain.rules.times import RETRIES_S
 _DELAYED: Final = "client.limit.delayed"
 _REFUSED: Final = "client.limit.refused"
 EVENTS: Final = (_DELAYED, _REFUSED)
-_UNITS: Final = {"requests": "requests a second", "write_bytes": "written bytes a second"}
+_UNITS: Final = {"requests": "requests per second", "write_bytes": "written bytes per second"}
 
 
 def limited_users(logs: Logs) -> Iterator[Finding]:
@@ -25,12 +25,17 @@ def limited_users(logs: Logs) -> Iterator[Finding]:
         for run in runs(events, RETRIES_S, by_node=False):
             refused = [event for event in run if event.name == _REFUSED]
             allowed = f"{max(event.number('allowed') for event in run):.0f} {_UNITS.get(limit, limit)}"
-            cause = f"The user {user} was {'refused' if refused else 'slowed'} at {listed(one.node for one in run)}: "
+            cause = (
+                f"The user {user} was {'refused' if refused else 'throttled'} on {listed(one.node for one in run)}: "
+            )
             cause += f"it reached its limit of {allowed}."
             if clients := [one.text("client") or one.text("peer") for one in run if one.text("peer")]:
-                cause += f" Among its clients: {listed(clients)}."
+                cause += f" Affected clients include: {listed(clients)}."
             cause += f" Refusals: {count_text(refused)}." if refused else ""
-            advice = "Check its programs for a loop or a leak, or raise the limit. 'coord user limit' shows the use."
+            advice = (
+                "Check its programs for a loop or a leak, or raise the limit. 'coord user limit' shows the current "
+                "usage."
+            )
             yield Finding(
                 kind="user_limited",
                 node=None,
