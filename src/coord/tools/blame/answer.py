@@ -114,7 +114,9 @@ def answer(words: Wording, logs: Logged, cluster: str) -> Answer:
             left.append(one)
     if not (entries or found.holders or found.ignored or left):
         hint = "" if words.namespace else f" {NAMESPACE_HINT}"
-        result.unseen.append(f"Neither the history nor the logs have such a {words.subject.about} in that time.{hint}")
+        result.unseen.append(
+            f"No such {words.subject.about} was found in the history or the logs for that time range.{hint}"
+        )
     for entry in entries.values():
         (result.incidents if entry.is_incident else result.changes).append(_incident(entry, cluster))
     causes = {(one.kind, one.node, one.began_s) for one in left}
@@ -359,7 +361,7 @@ def _coincidences(found: Found, end: End, logged_ttls_s: list[int], faults: Sequ
     """
     ttl_s = max(logged_ttls_s or [one.lease.granted_ttl_s for one in found.holders if one.lease] or [_TTL_S_ASSUMED])
     ended_s = (end.time_ms or 0) / 1000
-    said = f"This fault lies within {span(ttl_s)} before revision {end.revision}, maybe by coincidence."
+    said = f"This fault occurred within {span(ttl_s)} before revision {end.revision}, but may be unrelated."
     return {
         place: evolve(fault, summary=f"{fault.summary} {said}")
         for place, fault in enumerate(faults)

@@ -219,7 +219,7 @@ class Search:
                 self._found.is_one_key = False
             self._found.denied.clear()
         if not self._ranges:
-            raise PermissionDenied("you may not read these keys")
+            raise PermissionDenied("you do not have permission to read these keys")
 
     def _read(self, keys: _Range) -> Steps[bool]:
         """Read a range's current keys and recent writes into `keys`. Return whether any keys or writes were found."""

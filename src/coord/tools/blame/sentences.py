@@ -62,7 +62,7 @@ class Wording:
             yield printable(f"Now: {counted(found.waiter_count, 'waiter')} in line{first}. 'coord locks' lists them.")
         yield from (printable(self._ignored(one)) for one in found.ignored)
         if (more := found.ignored_count - len(found.ignored)) > 0:
-            yield f"Now: discovery ignores {counted(more, 'more key')} of {name}."
+            yield f"Now: service discovery ignores {counted(more, 'more key')} of {name}."
 
     def _holder(self, held: Held) -> str:
         pair = held.pair
@@ -82,7 +82,7 @@ class Wording:
         if (request := held.request) is not None:
             said += f" for {request.mode[:4]}ing" if request.mode else ""
             said += f" since {show_second(request.since_ms / 1000)}" if request.since_ms else ""
-            said += f", with the fence {request.fence} and"
+            said += f", with the fencing token {request.fence} and"
         said += f"{'' if request else ', with'} the lease {pair.lease:x}"
         said += f", which has {held.lease.ttl_s} s of {held.lease.granted_ttl_s} s left." if held.lease else "."
         if request is not None and request.value:
@@ -102,28 +102,40 @@ class Wording:
         pair = held.pair
         why = "its name does not end with the id of its lease" if pair.lease else "it has no lease"
         if pair.lease and is_named_after(pair.key, pair.lease):
-            why = "its value is not the JSON of an instance"
+            why = "its value is not valid JSON for a service instance"
         written = f"{held.writer or 'An unknown author'} wrote it at revision {pair.mod_revision}"
-        return f"Now: discovery ignores the key {self.key(pair.key)}, because {why}. {written}."
+        return f"Now: service discovery ignores the key {self.key(pair.key)}, because {why}. {written}."
 
     def extent(self) -> Iterator[str]:
         """Yield sentences that say how far back the history was searched, and what the search left out."""
         found = self.found
         if found.is_cut:
             at = f" ({show_second(found.oldest_ms / 1000)})" if found.oldest_ms else ""
-            yield f"The history was searched back to revision {found.searched_after + 1}{at}. --until looks further."
+            yield (
+                f"The history was searched back to revision {found.searched_after + 1}{at}. Use --until to search "
+                "further back."
+            )
         elif found.compact_revision:
             yield f"The history was searched back to the last compaction, at revision {found.compact_revision}."
         else:
             yield f"The history was searched back to {'the time of --since' if self.subject.since_ms else 'its start'}."
         if found.searched_after:
-            yield "For the time before that, only the logs answer, so a later change may be missing."
+            yield (
+                "For earlier times, only the logs are available. They do not record every write, so a later change "
+                "may be missing."
+            )
         if found.loss_count > LOSSES_SHOWN:
-            yield f"The history has {found.loss_count:,} losses. --until shows those before the newest ones here."
+            yield (
+                f"The history shows that a holder lost this {self.subject.about} {found.loss_count:,} times, but only "
+                "the most recent cases are listed. Use --until to see earlier ones."
+            )
         if found.denied:
-            yield f"You may not read {listed(map(self.key, found.denied))}, so that was not searched."
+            yield (
+                f"You do not have permission to read {listed(map(self.key, found.denied))}, so those keys were not "
+                "searched."
+            )
         if any(end.author is None or end.main.holder is None for end in found.ends):
-            yield printable(f"Where an author is unknown, {found.why_unknown}.")
+            yield printable(f"The author of some writes is unknown: {found.why_unknown}.")
 
     def as_json(self) -> dict[str, Any]:
         """Return the search results in the form used for JSON output."""

@@ -34,8 +34,8 @@ _DECOMPRESSORS: Final[Mapping[bytes, Callable[[Any], Any]]] = {
 }
 _UNREADABLE: Final = {
     b"PK\x03\x04": "it is a zip archive: unpack it first",
-    b"\x28\xb5\x2f\xfd": "it is compressed by zstd: run 'zstdcat FILE | coord explain -'",
-    b"LPKSHHRH": "it is a file of journald: run 'journalctl --file FILE -o json --all | coord explain -'",
+    b"\x28\xb5\x2f\xfd": "it is compressed with zstd: run 'zstdcat FILE | coord explain -'",
+    b"LPKSHHRH": "it is a journald file: run 'journalctl --file FILE -o json --all | coord explain -'",
 }
 
 
@@ -54,7 +54,7 @@ def read_logs(names: Iterable[str], reader: LineReader) -> list[str]:
             others.append("standard input" if name == STANDARD_INPUT else name)
     if others and reader.events:
         more = f" and {len(others) - _NAMES_SHOWN} more" if len(others) > _NAMES_SHOWN else ""
-        notes.append(f"There is no event of coord in {', '.join(others[:_NAMES_SHOWN])}{more}.")
+        notes.append(f"No coord log events were found in {', '.join(others[:_NAMES_SHOWN])}{more}.")
     return notes
 
 
@@ -69,7 +69,7 @@ def _files(names: Iterable[str], notes: list[str]) -> list[tuple[str, bool]]:
             os.stat(name)  # noqa: PTH116  # `Path` takes an empty name for the working directory
         except OSError as error:
             raise CommandError(
-                f"cannot read {name}: {_reason(error)}", hint="name log files or directories, or - for standard input"
+                f"cannot read {name}: {_reason(error)}", hint="pass log files or directories, or - for standard input"
             ) from None
         if not Path(name).is_dir():
             found[os.path.realpath(name)] = (name, True)
@@ -143,7 +143,7 @@ def _chunks(file: io.BufferedIOBase, problems: list[str]) -> Iterator[bytes]:
 def _reason(error: Exception) -> str:
     if isinstance(error, OSError) and error.strerror:
         return error.strerror.lower()
-    return "it is cut off" if isinstance(error, EOFError) else "it is damaged"
+    return "the file is truncated" if isinstance(error, EOFError) else "the file is corrupt"
 
 
 class _Joined(io.RawIOBase):

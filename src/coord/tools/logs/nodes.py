@@ -131,15 +131,21 @@ class _Asking:
         if cluster and node[0] not in (0, cluster):
             # A member's client URL, such as localhost, may lead to a different node from here than it does on the
             # member's own host.
-            raise FailedPrecondition("a node of another cluster answers there")
+            raise FailedPrecondition("a node of a different cluster responds at its client URL")
         if node in self.heard and node[1]:
             return
         self.heard.add(node)
         if page.dropped:
-            self.forgotten.append(f"{page.name} had no room for {page.dropped} older events. Its log has them.")
+            self.forgotten.append(
+                f"{page.name} keeps only recent events, and has dropped {page.dropped} older ones. To include them, "
+                "pass its log to 'coord explain'."
+            )
         elif page.boot > 1:
             since = show_second(parse_time(json.loads(page.lines[0])["ts"]) or 0) if page.lines else "its last start"
-            self.forgotten.append(f"{page.name} has forgotten the events before {since}. Its log has them.")
+            self.forgotten.append(
+                f"{page.name} no longer has the events from before {since}. To include them, pass its log to "
+                "'coord explain'."
+            )
         for _ in range(_PAGES_MAX):
             self.lines += [line.decode("utf-8", "replace") for line in page.lines]
             if not page.more:
@@ -150,7 +156,7 @@ class _Asking:
             self.overviews.append(view := await client.overview(timeout=self.timeout_s))
             self._note_quorum(url, view)
         except (ApiError, ClientError) as error:
-            self.forgotten.append(f"{page.name} did not say how it is now: {describe_error(error)[0]}.")
+            self.forgotten.append(f"{page.name} did not report its current status: {describe_error(error)[0]}.")
 
     def _note_quorum(self, url: str, view: OverviewResponse) -> None:
         if _has_quorum(view):
@@ -199,9 +205,13 @@ class _Asking:
         for node, (name, urls) in sorted(self.members.items(), key=lambda item: item[1]):
             errors = [failures.pop(asked) for asked in list(failures) if set(urls).issuperset(asked)]
             if node not in self.heard:
-                where = "another node answers at its client URL" if urls else "it has no client URL"
-                notes.append(f"{name} gave no events: {describe_error(errors[0])[0] if errors else where}.")
-        return notes + [f"{urls[0]} gave no events: {describe_error(failures[urls])[0]}." for urls in sorted(failures)]
+                where = "a different node responds at its client URL" if urls else "it has no client URL"
+                notes.append(
+                    f"Could not fetch the events of {name}: {describe_error(errors[0])[0] if errors else where}."
+                )
+        return notes + [
+            f"Could not fetch events from {urls[0]}: {describe_error(failures[urls])[0]}." for urls in sorted(failures)
+        ]
 
 
 def _has_quorum(view: OverviewResponse) -> bool:
@@ -209,7 +219,7 @@ def _has_quorum(view: OverviewResponse) -> bool:
 
 
 def _own(answer: IncidentsResponse, view: OverviewResponse) -> Asked:
-    unseen = [*answer.unseen, *(f"{name} gave no events: {why}." for name, why in answer.silent.items())]
+    unseen = [*answer.unseen, *(f"Could not fetch the events of {name}: {why}." for name, why in answer.silent.items())]
     if answer.more:
         unseen.append(f"Only the newest {len(answer.incidents)} incidents were read.")
     return Asked(unseen, now=[f"Now: {view.summary}."], own=incidents_of(answer))
@@ -271,5 +281,5 @@ async def ask_nodes(
     error = next((error for error in errors if isinstance(error, ApiError)), errors[0])
     text, hint = describe_error(error)
     if isinstance(error, ClientError) and len(errors) > 1:
-        text = "no node answers: " + "; ".join(describe_error(error)[0] for error in errors)
+        text = "no node responded: " + "; ".join(describe_error(error)[0] for error in errors)
     raise CommandError(text, hint=_READ_LOGS if isinstance(error, Unimplemented | ClientError) else hint)
