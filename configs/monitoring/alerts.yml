@@ -8,7 +8,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} does not answer."
+          summary: "{{ $labels.instance }} is down or unreachable."
           description: "Start the node. Replace its member only if its data is lost for good. One more failure may cost the quorum."
       - alert: CoordNoLeader
         expr: coord_server_has_leader == 0
@@ -16,7 +16,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} has no leader."
-          description: "Too few members run, or reach each other. /readyz says whom this one misses."
+          description: "Too few members are running or can reach each other. This node's /readyz lists the members that it cannot reach."
       - alert: CoordLeaderChangesOften
         expr: increase(coord_server_leader_changes_seen_total[15m]) > 3
         for: 5m
@@ -29,7 +29,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} does not reach member {{ $labels.remote }}."
+          summary: "{{ $labels.instance }} cannot reach member {{ $labels.remote }}."
           description: "That member, or the network to it, is down."
       - alert: CoordMemberLags
         expr: coord_raft_follower_lag_entries > 10000
@@ -37,7 +37,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Member {{ $labels.remote }} is far behind the leader."
-          description: "Its disk or its network is too slow for the writes."
+          description: "That member's disk or network is too slow to keep up with the writes."
       - alert: CoordSlowRoundTrips
         expr: histogram_quantile(0.99, rate(coord_network_peer_round_trip_time_seconds_bucket[5m])) > 0.1
         for: 10m
@@ -56,14 +56,14 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} refuses writes, because members have different data."
-          description: "/readyz says which members differ, and what to do. If it names all, first find out which is right."
+          description: "/readyz says which members differ, and what to do. If it lists all members, first find out which is right."
       - alert: CoordSplitBrain
         expr: coord_server_split_brain == 1
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} finds that a cluster and its successor both serve."
-          description: "Both grant locks. 'coord endpoint status' names them. Run 'systemctl stop coord' on all hosts of one."
+          summary: "{{ $labels.instance }} reports a split brain: a cluster and its restored or recovered replacement are both serving."
+          description: "Both clusters are granting locks. 'coord endpoint status' identifies them. Run 'systemctl stop coord' on all hosts of one of the two."
       - alert: CoordStoreFillsUp
         expr: coord_mvcc_db_total_size_in_use_in_bytes > 0.8 * (coord_server_quota_backend_bytes > 0)
         for: 10m
@@ -75,7 +75,7 @@ groups:
         expr: max by (job, user) (coord_mvcc_history_cut) == 1
         labels: {severity: warning}
         annotations:
-          summary: "The writes of {{ or $labels.user \"clients\" }} cut the history of all keys short."
+          summary: "Writes by {{ or $labels.user \"clients\" }} are filling the store, so the history of all keys was compacted early."
           description: >-
             {{ if $labels.user }}Run 'coord user limit {{ $labels.user }} --write-bytes 16Ki', or set a lower rate.
             {{- else }}'coord du' shows what fills the store. Write less, or raise the quota.{{ end }}
@@ -84,21 +84,21 @@ groups:
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "A prefix uses 80 % or more of the {{ $labels.unit }} of its quota."
-          description: "'coord quota list' names it. Delete unneeded keys there, or raise its quota."
+          summary: "A key prefix uses 80 % or more of its quota of {{ $labels.unit }}."
+          description: "'coord quota list' shows the prefix. Delete unneeded keys under it, or raise its quota."
       - alert: CoordSlowLog
         expr: histogram_quantile(0.99, rate(coord_disk_wal_fsync_duration_seconds_bucket[5m])) > 0.1
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} syncs its log slowly."
-          description: "Every write waits for this disk. Give the node a faster one, or one of its own."
+          summary: "{{ $labels.instance }} is slow to sync its write-ahead log to disk."
+          description: "Every write waits for this disk. Give the node a faster disk, or a dedicated one."
       - alert: CoordSlowStore
         expr: histogram_quantile(0.99, rate(coord_disk_backend_commit_duration_seconds_bucket[5m])) > 0.5
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} commits its store slowly."
+          summary: "{{ $labels.instance }} is slow to commit its store to disk."
           description: "Give the node a faster disk."
       - alert: CoordWritesFail
         expr: rate(coord_server_proposals_failed_total[5m]) > 1
@@ -106,7 +106,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Writes at {{ $labels.instance }} are refused or time out."
-          description: "Clients write more than the disks take, or the leader changes often."
+          description: "Clients are writing faster than the disks can handle, or the leader changes often."
       - alert: CoordCallsFail
         expr: |
           sum by (job, instance) (rate(grpc_server_handled_total{grpc_type="unary",
@@ -116,15 +116,15 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "More than 5 % of the calls of etcd's API fail at {{ $labels.instance }}."
-          description: "The labels grpc_method and grpc_code of grpc_server_handled_total say which, and why."
+          summary: "More than 5 % of etcd API calls are failing on {{ $labels.instance }}."
+          description: "The labels grpc_method and grpc_code of grpc_server_handled_total show which calls fail, and why."
       - alert: CoordWatchersLag
         expr: coord_mvcc_slow_watcher_total > 0
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "Watches at {{ $labels.instance }} lag."
-          description: "A client does not read its watch. After a compaction it loses that watch."
+          summary: "Watches on {{ $labels.instance }} are falling behind."
+          description: "A client is not reading its watch events. The watch will be canceled once the revisions that it needs are compacted."
       - alert: CoordBackupMissed
         expr: coord_backup_missed == 1
         for: 5m
@@ -150,79 +150,79 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} cannot write its archive."
-          description: "The node's log has the reason. A restore cannot reach the writes since then."
+          description: "The node's log has the reason. Writes made since the failure began cannot be restored from this archive."
       - alert: CoordDirectoryUnusable
         expr: coord_server_directory_unusable == 1
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "The {{ $labels.setting }} of {{ $labels.instance }} cannot be written, or will be lost."
-          description: "'coord endpoint status' has the reason and the remedy."
+          summary: "The {{ $labels.setting }} of {{ $labels.instance }} is not writable, or is in a place where its files will be lost."
+          description: "'coord endpoint status' shows the reason and how to fix it."
       - alert: CoordArchiveHasGap
         expr: increase(coord_archive_missing_entries_total[1h]) > 0
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} could not archive a part of its log."
-          description: "Repair the disk of the archive, and make a new backup."
+          description: "The archive has a gap. Fix the disk that holds the archive, and make a new backup."
       - alert: CoordCertificateExpires
         expr: coord_server_certificate_ends_at_seconds{used_for!="programs"} - time() < 14 * 86400
         labels: {severity: warning}
         annotations:
           summary: "A certificate of {{ $labels.instance }} expires within two weeks."
-          description: "Replace its files. The node reads them without a restart."
+          description: "Replace the certificate's files. The node reloads them without a restart."
       - alert: CoordCaChanged
         expr: coord_server_ca_changed == 1
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "The Secret with the CA of {{ $labels.instance }} has changed, and programs rely on the former CA."
-          description: "Upgrade the release before the former CA expires. 'coord endpoint status' has all steps."
+          summary: "The Secret with the CA of {{ $labels.instance }} has changed, but client programs still rely on the previous CA."
+          description: "Upgrade the Helm release before the previous CA expires. 'coord endpoint status' lists all steps."
       - alert: CoordClientCertificateExpires
         expr: coord_server_certificate_ends_at_seconds{used_for="programs"} - time() < 60 * 86400
         labels: {severity: warning}
         annotations:
           summary: "The certificate of a client of {{ $labels.instance }} expires within two months."
-          description: "Give the program a new one. 'coord explain' names it."
+          description: "Give the client program a new certificate. 'coord explain' shows which client it is."
       - alert: CoordDescriptorsRunOut
         expr: process_open_fds / process_max_fds > 0.8 and on (job, instance) coord_server_has_leader
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} uses more than 80 % of its file descriptors."
-          description: "Raise the limit, or connect fewer clients."
+          description: "Raise the limit on open files, or connect fewer clients."
       - alert: CoordUserNearLimit
         expr: max by (job, limit) (coord_user_limit_use / coord_user_limit) >= 0.8
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "A user uses 80 % or more of its limit of {{ $labels.limit }}."
-          description: "'coord user limit' names it. Check its programs for a loop or a leak, or raise the limit."
+          description: "'coord user limit' shows which user. Check its programs for a loop or a leak, or raise the limit."
       # Each member counts all queues and jobs of its cluster, so these four fire once for a cluster.
       - alert: CoordJobOverdue
         expr: max by (job) (coord_jobs_overdue) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "A periodic job has not begun in time."
-          description: "'coord runs' names it. Its callers do not run, or its last run hangs."
+          summary: "A periodic job has not started on time."
+          description: "'coord runs' shows which job. Either the programs that start it are not running, or its last run is hanging."
       - alert: CoordJobFails
         expr: max by (job) (coord_jobs_failing) > 0
         for: 15m
         labels: {severity: warning}
         annotations:
           summary: "The last run of a job failed, or was lost."
-          description: "'coord runs' names the job, the error and the client."
+          description: "'coord runs' shows the job, the error and the client."
       - alert: CoordQueueBacklogOld
         expr: max by (job) (coord_queue_oldest_item_age_seconds) > 900
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "An item has waited for a worker for more than 15 minutes."
-          description: "'coord queues' names the queue. Start its workers, or add some."
+          summary: "A queue item has been waiting for a worker for more than 15 minutes."
+          description: "'coord queues' shows which queue. Start its workers, or add more."
       - alert: CoordItemsSetAside
         expr: max by (job) (coord_queue_items{state="set_aside"}) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "A queue has set items aside."
-          description: "'coord queues' names it. 'coord queue set-aside' shows the errors, and 'coord queue put-back' tries again."
+          summary: "A queue has set aside items that could not be processed."
+          description: "'coord queues' shows which queue. 'coord queue set-aside' shows the errors, and 'coord queue put-back' retries the items."
