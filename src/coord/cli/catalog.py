@@ -13,9 +13,10 @@ from coord.client.sync.client import BlockingClient
 from coord.tools.quoting import quote
 
 WITH_QUEUES_AND_JOBS: Final = Flag(
-    "with-queues-and-jobs", "Change the keys of queues and jobs too. Work may be repeated or lost then."
+    "with-queues-and-jobs",
+    "Also change the keys of queues and jobs, which are skipped by default. This can repeat or lose work.",
 )
-HOW_TO_INCLUDE: Final = "--with-queues-and-jobs changes queues and jobs too. Work may be repeated or lost then."
+HOW_TO_INCLUDE: Final = "To change queues and jobs too, add --with-queues-and-jobs. This can repeat or lose work."
 
 
 def spared(client: BlockingClient, line: Parsed, declared_until: int | None = None) -> Catalog:
@@ -27,7 +28,7 @@ def spared(client: BlockingClient, line: Parsed, declared_until: int | None = No
 
 def left_alone_lines(entries: Collection[Entry]) -> list[str]:
     """Return the lines of text that tell the user which queues and jobs an import skips."""
-    lines = [f"The {one.kind} {quote(one.name)} is left alone" for one in sorted(entries)]
+    lines = [f"The {one.kind} {quote(one.name)} is skipped: its keys are not changed" for one in sorted(entries)]
     return [*lines, HOW_TO_INCLUDE] if lines else []
 
 

@@ -17,7 +17,10 @@ _NOT_CONFIRMED: Final = "nothing was changed"
 def check_can_confirm(line: Parsed) -> None:
     """Raise `CommandError` if `--yes` is missing, and nobody is at a terminal to be asked."""
     if not line.on("yes") and not sys.stdin.isatty():
-        raise CommandError(_NOT_CONFIRMED, hint="add --yes to go on")
+        raise CommandError(
+            _NOT_CONFIRMED,
+            hint="this command needs confirmation, but standard input is not a terminal: add --yes to continue",
+        )
 
 
 def confirm(line: Parsed, question: str, *, details: Iterable[str] = (), takes_pipe: bool = False) -> None:
@@ -36,4 +39,4 @@ def confirm(line: Parsed, question: str, *, details: Iterable[str] = (), takes_p
         show_message(text)
     print(f"{question} [y/N]", end=" " if sys.stdin.isatty() else "\n", file=sys.stderr, flush=True)
     if read_line().strip().lower() not in (b"y", b"yes"):
-        raise CommandError(_NOT_CONFIRMED, hint="answer y, or add --yes to go on")
+        raise CommandError(_NOT_CONFIRMED, hint="to confirm, answer y or add --yes")

@@ -56,7 +56,9 @@ def current_profile(settings: Settings, known: Sequence[str] = ()) -> Profile:
     else:
         for endpoint in others:
             if endpoint not in kept:
-                show_message(f"{endpoint} is no member and does not answer for this cluster, so it is left out")
+                show_message(
+                    f"leaving {endpoint} out of the profile: it is not a member, and this cluster does not answer there"
+                )
         endpoints = [evolve(one, is_tls=one.is_tls or settings.tls is not None).text for one in kept]
         endpoints += urls if not kept or _answering(settings, members, cluster_id) else []
     return Profile(tuple(endpoints), "".join(_current_cas(settings, [*asked, *kept], members, cluster_id)))
@@ -99,8 +101,13 @@ def _current_cas(settings: Settings, endpoints: list[Endpoint], members: list[En
     # accept the new CAs only if no other reachable endpoint of the cluster reports different ones.
     for other in _answering(settings, [one for one in {*endpoints, *members} if one != endpoints[0]], cluster_id):
         if set(cas_of(Profile((), _offered_cas(settings, other))) or new) != set(new):
-            hint = "try again; if they still differ, one is no member: name a member with --endpoints, and add --cacert"
-            raise CommandError(f"{endpoints[0]} and {other} name different CAs", hint=hint)
+            hint = (
+                "try again; if they still differ, one of the two is not a member of this cluster: specify a member "
+                "with --endpoints, and add --cacert"
+            )
+            raise CommandError(
+                f"{endpoints[0]} and {other} report different CA certificates for the cluster", hint=hint
+            )
     trusting = evolve(settings, tls=evolve(settings.profile, cacert=offered.cacert).tls())
     # Drop the old CAs only if every endpoint still works without them. A load balancer may have a certificate from a CA
     # that the cluster does not list.
@@ -114,7 +121,9 @@ def _offered_cas(settings: Settings, endpoint: Endpoint) -> str:
             raise HTTPException(f"status {status}")
         return certificates_in(json.loads(text)["ca"])
     except (OSError, HTTPException) as error:
-        raise CommandError(f"{endpoint} has not told its CAs: {error}", hint="try again") from None
+        raise CommandError(
+            f"cannot get the cluster's CA certificates from {endpoint}: {error}", hint="try again"
+        ) from None
     except (ValueError, TypeError, KeyError):
         return ""
 

@@ -31,7 +31,10 @@ from coord.tools.wait import may_pass
 def require(module: str, library: str) -> None:
     """Raise `CommandError`, with the command to install `library`, if its optional `module` is missing."""
     if find_spec(module) is None:
-        raise CommandError(f"this command needs {library}: {shlex.quote(sys.executable)} -m pip install {library}")
+        raise CommandError(
+            f"this command needs the library {library}, which is not installed. Install it with: "
+            f"{shlex.quote(sys.executable)} -m pip install {library}"
+        )
 
 
 def report(text: str) -> None:

@@ -117,7 +117,7 @@ def _count_of(unit: str, text: str, plain: Callable[[str], int]) -> int:
     except ValueError:
         return plain(text)
     if rest:
-        raise ValueError(f"{quote(text)} is no whole number of {unit}")
+        raise ValueError(f"{quote(text)} is not a whole number of {unit}")
     return _in_range(count, text)
 
 
@@ -233,14 +233,14 @@ def repeated(flag: Flag) -> str:
 
     As in etcdctl, this is not an error and the last value wins, so that users can override a flag in a shell alias.
     """
-    return f"--{flag.name} has several values: all but the last are ignored"
+    return f"--{flag.name} was given more than once with different values: only the last one is used"
 
 
 def refuse_extra_arguments(line: Parsed, taken: int = 0, hint: str = "") -> None:
     """Raise `CommandError` if the line has more than `taken` positional arguments (S42). etcdctl ignores them."""
     if len(line.words) > taken:
         surplus = " ".join(quote(word[:SHOWN_MAX]) for word in line.words[taken:])
-        raise bad_arguments(f"too many arguments: nothing is done with {surplus}", hint)
+        raise bad_arguments(f"too many arguments: unexpected {surplus}", hint)
 
 
 def refuse_secrets(place: str, *texts: str) -> None:
@@ -314,7 +314,7 @@ class _Parser:
             if flag is None:
                 hint = (
                     _ABSENT.get(letter, "")
-                    or "a key, a value or a command's argument that begins with '-' goes behind '--'"
+                    or "if this is a key, a value or a command's argument that begins with '-', put '--' before it"
                 )
                 raise CommandError(f"unknown shorthand flag: {quote_char(letter)} in {_without_value(word)}", hint=hint)
             if letters.startswith("=") and len(letters) > 1:
@@ -342,16 +342,16 @@ class _Parser:
         self._given[flag.name] = value
 
 
-_TLS_BY_URL: Final = "endpoints that begin with https:// use TLS, others not: drop this flag"
-_NO_DISCOVERY: Final = "name the nodes with --endpoints"
+_TLS_BY_URL: Final = "coord does not have this flag: remove it, and begin the endpoints with https:// to use TLS"
+_NO_DISCOVERY: Final = "coord does not support DNS discovery: list the nodes with --endpoints"
 _ABSENT: Final[Mapping[str, str]] = {
     "insecure-transport": _TLS_BY_URL,
     "discovery-srv": _NO_DISCOVERY,
     "discovery-srv-name": _NO_DISCOVERY,
     "insecure-discovery": _NO_DISCOVERY,
-    "force-new-cluster": "'coord recover' makes a cluster of one out of a data directory, once",
-    "auto-defrag": "coord reuses freed space by itself: drop this flag",
+    "force-new-cluster": "to turn a data directory into a single-member cluster, run 'coord recover' once instead",
+    "auto-defrag": "coord reuses freed space automatically, and needs no defragmentation: remove this flag",
     "d": _NO_DISCOVERY,
-    "keepalive-time": "coord keeps its connections alive by itself: drop this flag",
-    "keepalive-timeout": "coord keeps its connections alive by itself: drop this flag",
+    "keepalive-time": "coord keeps its connections alive automatically: remove this flag",
+    "keepalive-timeout": "coord keeps its connections alive automatically: remove this flag",
 }

@@ -45,37 +45,43 @@ GLOBAL_FLAGS: Final = (
     ),
     Flag(
         "profile",
-        f"File with endpoints, CA and credentials. Other flags and their variables win. By default {HOST_PROFILE}, "
-        "if it is readable and no other cluster is named.",
+        "Profile to connect with: a file with endpoints, CA and credentials. Other flags and their environment "
+        f"variables override it. The default is {HOST_PROFILE}, if that is readable and no other cluster is specified.",
         "",
         text_value,
         "FILE",
     ),
     Flag(
         "namespace",
-        "Goes before every key and name, and is taken off every answer. By default that of the profile.",
+        "Prefix that is added to every key and name in requests, and removed from responses. The default is the "
+        "profile's namespace.",
         "",
         check_namespace,
         "PREFIX",
     ),
-    Flag("follow-members", "With a profile, commands that keep running also use members that it does not list.", True),
+    Flag(
+        "follow-members",
+        "Let long-running commands that use a profile also connect to members that the profile does not list.",
+        True,
+    ),
     Flag(
         "command-timeout",
-        "How long a command may take; with a long output, each page of it.",
+        "Timeout for the command. If the output is fetched in several pages, it applies to each page.",
         5.0,
         duration_value,
         "DURATION",
     ),
     Flag(
         "dial-timeout",
-        "How long connecting may take. By default a command ends after 2s if every endpoint refuses.",
+        "Timeout for connecting. If it is not set, a command fails after 2s when every endpoint refuses the "
+        "connection.",
         5.0,
         duration_value,
         "DURATION",
     ),
     Flag(
         "write-out",
-        "Output format: simple, table, fields, json (as etcdctl prints it), or jsonl (one object a line, with "
+        "Output format: simple, table, fields, json (as etcdctl prints it), or jsonl (one JSON object per line, with "
         "readable keys and values).",
         "simple",
         text_value,
@@ -91,9 +97,10 @@ GLOBAL_FLAGS: Final = (
         "FILE",
     ),
     Flag("cert", "File with a client certificate, for nodes that require one.", "", text_value, "FILE"),
-    Flag("key", "File with the key of that certificate.", "", text_value, "FILE"),
+    Flag("key", "File with the private key of the client certificate in --cert.", "", text_value, "FILE"),
     Flag(
-        "insecure-skip-tls-verify", "Accept any certificate. A man in the middle can then read and change everything."
+        "insecure-skip-tls-verify",
+        "Do not verify the nodes' certificates. A man in the middle can then read and change everything.",
     ),
     Flag(
         "user",
@@ -102,7 +109,7 @@ GLOBAL_FLAGS: Final = (
         text_value,
         "NAME[:PASSWORD]",
     ),
-    Flag("password", "The password of that user.", "", text_value, "PASSWORD"),
+    Flag("password", "The password for --user.", "", text_value, "PASSWORD"),
     Flag("hex", "Print keys and values in hexadecimal, as \\x61\\x62 (only with --write-out=simple)."),
     Flag("debug", "Print the values of all global flags to stderr."),
 )
@@ -159,7 +166,7 @@ class Settings:
             raise CommandError(
                 f"{self.format} not supported as output format",
                 status=EXIT_FEATURE,
-                hint=f"--write-out takes one of {', '.join(_formats_with(method))} here",
+                hint=f"for this command, --write-out must be one of {', '.join(_formats_with(method))}",
             )
         printer: Printer = made(self.hex, value_only) if self.format == "simple" else made()
         return printer
@@ -169,7 +176,7 @@ class Settings:
             raise CommandError(
                 "unsupported output format",
                 status=EXIT_FEATURE,
-                hint=f"--write-out takes one of {', '.join(_PRINTERS)}",
+                hint=f"--write-out must be one of {', '.join(_PRINTERS)}",
             )
 
     @property
@@ -182,20 +189,22 @@ class Settings:
         """These settings without a namespace."""
         return evolve(self, profile=evolve(self.profile, namespace=""), given=evolve(self.given, namespace=""))
 
-    def refuse_namespace(self, why: str, hint: str = "--namespace= means none") -> None:
+    def refuse_namespace(self, why: str, hint: str = "pass an empty --namespace= to run without a namespace") -> None:
         """Raise `CommandError` if a namespace is set.
 
         Commands that cannot confine themselves to a namespace call this.
         """
         if self.namespace:
-            raise bad_arguments(f"{why}, and the namespace is {self.namespace}", hint)
+            raise bad_arguments(f"cannot use the namespace {self.namespace}: {why}", hint)
 
     @property
     def credentials(self) -> tuple[str, str]:
         """The user and the password. Asks for a password that was not given."""
         if self.user and self.password is None:
             if self.user not in self._asked:
-                self._asked[self.user] = ask_password("Password: ", "give it in COORD_PASSWORD, or as NAME:PASSWORD")
+                self._asked[self.user] = ask_password(
+                    "Password: ", "set COORD_PASSWORD, or pass the user as NAME:PASSWORD"
+                )
             return self.user, self._asked[self.user]
         return self.user, self.password or ""
 
@@ -375,7 +384,10 @@ def _read(path: str) -> Profile:
     try:
         return read_profile(path)
     except ValueError as error:
-        raise CommandError(str(error), hint="--profile or COORD_PROFILE names another; --profile= means none") from None
+        raise CommandError(
+            str(error),
+            hint="choose another profile with --profile or COORD_PROFILE, or pass an empty --profile= to use none",
+        ) from None
 
 
 def _show_values(values: Mapping[str, Any]) -> None:

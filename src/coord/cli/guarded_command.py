@@ -27,7 +27,12 @@ def split_command(line: Parsed, count: int) -> tuple[Sequence[str], Sequence[str
     if line.after_dashes and len(line.words) == count and which(word := line.words[-line.after_dashes]):
         # The word after `--` names an executable, so the user probably meant it as a command and forgot an argument.
         # This is only a warning, because `--` before an ordinary argument has always been allowed.
-        report_ignored([f"{quote(word)} is taken as an argument: a command needs {count} arguments before --"])
+        report_ignored(
+            [
+                f"{quote(word)} is treated as an argument, and is not run: to run it as a command, give {count} "
+                "arguments before --"
+            ]
+        )
     if not line.after_dashes or len(line.words) - line.after_dashes != count:
         return line.words, ()
     check_executable(line.words[count:])

@@ -62,7 +62,7 @@ class ItemCommand:
             self._running.pop(item).set()
         if ended.was_terminated and not _held(item)._has_finished:
             item.check()
-            raise ChildProcessError("it was terminated, because its lease was renewed too late")
+            raise ChildProcessError("the command was terminated, because the worker's lease was not renewed in time")
         if ended.exit_code:
             raise CalledProcessError(ended.exit_code, self._command[0])
 

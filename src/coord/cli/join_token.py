@@ -15,7 +15,7 @@ from coord.cli.stdio import show_message
 from coord.protocol.invites import TOKEN_PREFIX, Token, parse_token
 from coord.tools.errors import bad_arguments
 
-HINT: Final = "'coord invite' on a member prints one"
+HINT: Final = "to get a join token, run 'coord invite' on a member"
 _LINES_MAX: Final = 100
 _TOKEN_CHARACTERS_MAX: Final = 4096
 _MARKUP: Final = r"\\[nrt]|&#?\w+;|<w?br ?/?>|=[02][0ad]"
@@ -36,11 +36,13 @@ def read_token(words: Sequence[str], prompt: str) -> Token | None:
         # S42: if the token is complete without the first or the last word, that word is an extra argument. Reject it,
         # because it may be an address whose `--address` flag was forgotten.
         if find_token(" ".join(parts[1:])) or find_token(" ".join(parts[:-1])):
-            raise bad_arguments("coord join takes one token", "the address comes after --address")
+            raise bad_arguments(
+                "coord join accepts only one argument, the join token", "to specify this host's address, use --address"
+            )
     token = find_token(text)
     if token is None and text.strip():
-        hint = f"copy it again; if it has line breaks, run 'coord join -' and paste it there; {HINT}"
-        raise bad_arguments("the join token is not valid: it was cut or changed", hint)
+        hint = f"copy the token again; if it has line breaks, run 'coord join -' and paste it there; {HINT}"
+        raise bad_arguments("the join token is not valid: it is incomplete or was altered", hint)
     return token
 
 
@@ -71,7 +73,7 @@ def _read_up_to_token(*, is_typed: bool) -> str:
         if find_token(text) or (is_typed and not line):
             break
         if is_typed and text.count("\n") == 1:
-            show_message("Reading the rest of the token. An empty line ends it.")
+            show_message("The token is not complete yet. Paste the rest, or enter an empty line to stop.")
     return text
 
 

@@ -35,38 +35,41 @@ TASKS: Final = {
         "lease": ("coord.cli.commands.keys.lease:lease", "Grant, renew, list and revoke leases."),
     },
     "Locks, jobs and queues": {
-        "lock": ("coord.cli.commands.locks.lock:lock", "Hold a lock, alone or while a command runs."),
+        "lock": ("coord.cli.commands.locks.lock:lock", "Hold a lock while a command runs, or until Ctrl-C."),
         "locks": ("coord.cli.commands.locks.locks:locks", "List who holds which lock, and who waits."),
         "elect": ("coord.cli.commands.locks.elect:elect", "Take part in an election, or show who leads."),
         "once": (
             "coord.cli.commands.locks.once:once",
-            "Run a command on one host of many, once for a period or an id.",
+            "Run a command on only one of several hosts, once per period or id.",
         ),
         "runs": ("coord.cli.commands.locks.runs:runs", "Show the last runs of 'coord once'."),
         "queue": (
             "coord.cli.commands.locks.queues:queue",
-            "Put items into a queue, work on them, and put failed ones back.",
+            "Add items to a queue, process them, and requeue failed ones.",
         ),
-        "queues": ("coord.cli.commands.locks.queues:queues", "Count the items of queues."),
+        "queues": ("coord.cli.commands.locks.queues:queues", "Show how many items each queue has."),
     },
     "Services": {
         "register": (
             "coord.cli.commands.services.register:register",
-            "Register an instance of a service while this runs.",
+            "Register an instance of a service until this command exits.",
         ),
         "discover": ("coord.cli.commands.services.discover:discover", "List the instances of a service."),
         "services": ("coord.cli.commands.services.services:services", "List the services that have instances."),
         "dns": ("coord.cli.commands.services.dns:dns", "Answer DNS queries for services."),
-        "render": ("coord.cli.commands.services.render:render", "Keep a file current with keys and services."),
+        "render": (
+            "coord.cli.commands.services.render:render",
+            "Render a file from keys and services, and keep it up to date.",
+        ),
     },
     "Monitoring": {
         "top": ("coord.cli.commands.monitoring.top:top", "Show members, clients, locks and incidents, live."),
-        "explain": ("coord.cli.commands.monitoring.explain:explain", "Say what went wrong in a cluster, and why."),
+        "explain": ("coord.cli.commands.monitoring.explain:explain", "Explain what went wrong in a cluster, and why."),
         "endpoint": ("coord.cli.commands.monitoring.endpoint:endpoint", "Show the status and health of nodes."),
-        "clients": ("coord.cli.commands.monitoring.clients:clients", "List the connections of all nodes."),
-        "du": ("coord.cli.commands.monitoring.du:du", "Show keys and bytes by prefix."),
+        "clients": ("coord.cli.commands.monitoring.clients:clients", "List the client connections of all nodes."),
+        "du": ("coord.cli.commands.monitoring.du:du", "Show the number of keys and bytes under each prefix."),
         "alarm": ("coord.cli.commands.monitoring.alarm:alarm", "List or disarm alarms."),
-        "check": ("coord.cli.commands.monitoring.check:check", "Test whether a cluster can take a load."),
+        "check": ("coord.cli.commands.monitoring.check:check", "Test whether a cluster can sustain a write load."),
     },
     "Running nodes": {
         "dev": ("coord.cli.commands.nodes.dev:dev", "Run a cluster on this machine, in one terminal."),
@@ -75,17 +78,23 @@ TASKS: Final = {
         "kubernetes": ("coord.cli.commands.nodes.kubernetes:kubernetes", "Run a pod or a Job of the Helm chart."),
     },
     "Hosts and members": {
-        "init": ("coord.cli.commands.hosts.setup:init", "Found a secure cluster on this host."),
+        "init": ("coord.cli.commands.hosts.setup:init", "Create a new secure cluster on this host."),
         "invite": (
             "coord.cli.commands.hosts.setup:invite",
-            "Make a token for one more host, or to replace a dead one.",
+            "Create a join token, to add a host or to replace a dead one.",
         ),
-        "join": ("coord.cli.commands.hosts.setup:join", "Make this host a member, with a token."),
-        "leave": ("coord.cli.commands.hosts.leave:leave", "Take this host out of its cluster, or undo 'coord init'."),
+        "join": (
+            "coord.cli.commands.hosts.setup:join",
+            "Add this host to a cluster, with a token from 'coord invite'.",
+        ),
+        "leave": ("coord.cli.commands.hosts.leave:leave", "Remove this host from its cluster, or undo 'coord init'."),
         "renumber": ("coord.cli.commands.hosts.renumber:renumber", "Give this host's node a new address."),
         "member": ("coord.cli.commands.hosts.member:member", "List, add, remove, update and promote members."),
         "move-leader": ("coord.cli.commands.hosts.move_leader:move_leader", "Make another member the leader."),
-        "upgrade": ("coord.cli.commands.hosts.upgrade.command:upgrade", "Upgrade to another release, or go back."),
+        "upgrade": (
+            "coord.cli.commands.hosts.upgrade.command:upgrade",
+            "Upgrade to another release, or downgrade.",
+        ),
     },
     "Users and certificates": {
         "user": ("coord.cli.commands.users.user:user", "Add, change and delete users."),
@@ -93,25 +102,31 @@ TASKS: Final = {
         "quota": ("coord.cli.commands.users.quota:quota", "Limit the keys and bytes below a prefix."),
         "apply": ("coord.cli.commands.users.apply:apply", "Make users, quotas and limits match a file."),
         "auth": ("coord.cli.commands.users.auth:auth", "Enable or disable authentication."),
-        "profile": ("coord.cli.commands.users.profile:profile", "Keep a profile current."),
-        "ca": ("coord.cli.commands.users.ca:ca", "Replace the CA of a cluster from 'coord init'."),
-        "cert": ("coord.cli.commands.users.cert:cert", "Make certificates for TLS, and check them."),
+        "profile": ("coord.cli.commands.users.profile:profile", "Keep a client's profile file up to date."),
+        "ca": ("coord.cli.commands.users.ca:ca", "Replace the CA of a cluster that 'coord init' created."),
+        "cert": ("coord.cli.commands.users.cert:cert", "Create and check TLS certificates."),
     },
     "History": {
         "history": ("coord.cli.commands.history.history:history", "List the versions of a key."),
         "diff": ("coord.cli.commands.history.diff:diff", "Show what has changed since a revision or a time."),
-        "revert": ("coord.cli.commands.history.revert:revert", "Put keys back as they were at a revision or a time."),
+        "revert": (
+            "coord.cli.commands.history.revert:revert",
+            "Revert keys to their state at an earlier revision or time.",
+        ),
         "compaction": ("coord.cli.commands.history.compaction:compaction", "Remove the history before a revision."),
     },
     "Backups and copies": {
         "snapshot": ("coord.cli.commands.backups.snapshot.command:snapshot", "Save, verify and restore backups."),
-        "recover": ("coord.cli.commands.backups.recover:recover", "Make a cluster of one when most members are lost."),
+        "recover": (
+            "coord.cli.commands.backups.recover:recover",
+            "Rebuild a cluster from one member after the majority is lost.",
+        ),
         "export": ("coord.cli.commands.backups.import_export.export:export", "Print keys and values as JSON lines."),
         "import": (
             "coord.cli.commands.backups.import_export.import_:import_",
-            "Put keys from JSON lines, or move from etcd.",
+            "Import keys from JSON lines, or migrate from etcd.",
         ),
-        "mirror": ("coord.cli.commands.backups.mirror:mirror", "Copy keys to another cluster, and keep them equal."),
+        "mirror": ("coord.cli.commands.backups.mirror:mirror", "Copy keys to another cluster, and keep them in sync."),
     },
     "About coord": {
         "help": ("coord.cli.commands.about.help:help_", "Show the help of a command."),
@@ -150,8 +165,8 @@ Try it:
   coord get greeting
   coord watch --prefix greet        # prints changes as they happen; Ctrl-C ends it
 
-Name other nodes with --endpoints, or with COORD_ENDPOINTS in the environment. Each global flag has such a
-variable (COORD_COMMAND_TIMEOUT, COORD_WRITE_OUT, …), and may stand before or after the command.
+To connect to other nodes, use --endpoints or set COORD_ENDPOINTS. Every global flag has such an environment variable
+(COORD_COMMAND_TIMEOUT, COORD_WRITE_OUT, …), and can be given before or after the command.
 """,
 )
 

@@ -19,7 +19,9 @@ def clean_password(text: str) -> str:
     try:
         text.encode()
     except UnicodeEncodeError:
-        raise bad_arguments("the password is not in UTF-8", "save it in that encoding, and not as UTF-16") from None
+        raise bad_arguments(
+            "the password is not valid UTF-8", "if it comes from a file, save that file as UTF-8, not UTF-16"
+        ) from None
     return text.removeprefix("\ufeff").rstrip("\r\n")
 
 
@@ -33,14 +35,18 @@ def ask_password(prompt: str, hint: str) -> str:
     """Ask on the terminal. Without one, read a line of standard input. `hint` says how else to give the password."""
     if not _has_terminal():
         if (password := read_password()) is None:
-            raise bad_arguments("there is no terminal to ask for the password, and standard input has none", hint)
+            raise bad_arguments(
+                "cannot read the password: there is no terminal to prompt on, and standard input is empty", hint
+            )
         return password
     try:
         return clean_password(getpass(printable(prompt)))
     except EOFError:
         raise bad_arguments("no password was typed", hint) from None
     except UnicodeDecodeError:
-        raise bad_arguments("the password is not in the encoding of this terminal", hint) from None
+        raise bad_arguments(
+            "the password contains bytes that are not valid in this terminal's encoding", hint
+        ) from None
 
 
 def without_passwords(message: str, arguments: Sequence[str], environ: Mapping[str, str], *, is_usage: bool) -> str:

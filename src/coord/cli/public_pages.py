@@ -57,7 +57,7 @@ def public_status(settings: Settings, endpoint: str) -> PublicStatus | None:
         labels = {name: label for name, label, _ in samples}
         errors = [] if page["health"] == "true" else [str(page["reason"])]
         if values.get("server_split_brain"):
-            errors.append(f"{Kind.SPLIT_BRAIN}: log in to see which")
+            errors.append(f"{Kind.SPLIT_BRAIN}: log in to see which clusters they are")
         alarms = {label for name, label, value in samples if name == "server_alarms" and float(value)}
         error = ", ".join([*errors, *(f"alarm:{alarm}" for alarm in sorted(alarms))])
         cells = [shown(values[name]) for name, shown in _CELLS.items()]

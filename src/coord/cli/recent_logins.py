@@ -77,4 +77,6 @@ def _list_at_member(settings: Settings, name: str, urls: Iterable[str], user: st
                 return client.client_list(user=user)
         except CommandError as error:
             failure = error.text
-    raise CommandError(f"nobody knows who is connected to {name}: {failure}", hint="ask again when it is back")
+    raise CommandError(
+        f"cannot list the clients of member {name}: {failure}", hint="try again when that member is available"
+    )

@@ -61,9 +61,14 @@ def _warn_if_refused(settings: Settings, profile: Profile, name: str) -> None:
     with ThreadPoolExecutor(len(profile.endpoints) or 1) as threads:
         reasons = dict(zip(profile.endpoints, threads.map(ask, profile.endpoints), strict=True))
     if refusing := [endpoint for endpoint, why in reasons.items() if why]:
-        show_message(f"Warning: {name} would be refused at {', '.join(refusing)}: {reasons[refusing[0]]}")
+        show_message(
+            f"Warning: a client that uses {name} would be refused by {', '.join(refusing)}: {reasons[refusing[0]]}"
+        )
         if tls is not None and not profile.cert:
-            show_message("If it needs a certificate, add cert and key to it, or set client-cert-optional on the nodes")
+            show_message(
+                "If the nodes require a client certificate, add cert and key to the profile, or set "
+                "client-cert-optional on the nodes"
+            )
 
 
 def _why_refused(settings: Settings, endpoint: str) -> str:
@@ -78,4 +83,8 @@ def _why_refused(settings: Settings, endpoint: str) -> str:
         return f"the TLS handshake fails: {error.reason}"
     except (OSError, HTTPException, ValueError):
         return ""
-    return (text.strip()[:_REASON_CHARACTERS_MAX] or "it is forbidden") if status == HTTPStatus.FORBIDDEN else ""
+    return (
+        (text.strip()[:_REASON_CHARACTERS_MAX] or "HTTP status 403 (Forbidden)")
+        if status == HTTPStatus.FORBIDDEN
+        else ""
+    )

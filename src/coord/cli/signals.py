@@ -13,7 +13,12 @@ from coord.tools.errors import CommandError, bad_arguments
 from coord.tools.signal_wakeup import waking_main_thread
 
 TTL: Final = Flag(
-    "ttl", "After a crash, others take over after this time: 30, 30s or 5m.", 10, seconds_value, "SECONDS"
+    "ttl",
+    "TTL of this command's lease, such as 30, 30s or 5m. If the command crashes, whatever it holds is released after "
+    "this time.",
+    10,
+    seconds_value,
+    "SECONDS",
 )
 _ENDING: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
@@ -61,5 +66,5 @@ def ttl_of(line: Parsed) -> int:
     """Return the value of `--ttl` in seconds. Raises `CommandError` if it is less than 1."""
     ttl_s = line.number("ttl")
     if ttl_s < 1:
-        raise bad_arguments(f"a TTL of {ttl_s} seconds", "--ttl takes 1 or more")
+        raise bad_arguments(f"invalid TTL of {ttl_s} seconds", "--ttl must be at least 1 second")
     return ttl_s

@@ -50,7 +50,7 @@ def _as_utf_8(line: bytes) -> bytes:
     # UTF-16 without a byte order mark is recognized by the zero byte next to each ASCII character.
     if line.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)) or b"\0" in line[:2]:
         hint = "save it as UTF-8; in PowerShell, with Set-Content -Encoding utf8"
-        raise CommandError("standard input is in UTF-16", status=EXIT_INPUT, hint=hint)
+        raise CommandError("standard input is encoded in UTF-16, but must be UTF-8", status=EXIT_INPUT, hint=hint)
     return line.removeprefix(codecs.BOM_UTF8)
 
 
@@ -111,4 +111,6 @@ def _is_ready(timeout_s: float) -> bool:
 
 def _too_long(what: str, bytes_max: int) -> CommandError:
     size = f"{bytes_max // MIB} MiB" if bytes_max >= MIB else f"{bytes_max // KIB} KiB"
-    return CommandError(f"{what} has more than {size}", status=EXIT_INPUT, hint="check what you pass to the command")
+    return CommandError(
+        f"{what} is larger than the limit of {size}", status=EXIT_INPUT, hint="check what you pass to the command"
+    )

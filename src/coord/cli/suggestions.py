@@ -29,7 +29,7 @@ ELSEWHERE: Final[Mapping[tuple[str, ...], tuple[str, ...]]] = {
     ("logs",): ("explain",),
     ("unlock",): ("locks",),
     ("cron",): ("once",),
-    ("defrag",): (Advice("coord needs no defragmentation: free space comes back by itself."),),
+    ("defrag",): (Advice("coord needs no defragmentation: it reuses freed space automatically."),),
     ("make-mirror",): ("mirror",),
     ("downgrade",): ("upgrade lower",),
     ("add",): ("put", "member add", "user add", "role add"),

@@ -28,7 +28,7 @@ from coord.tools.users.plan import Change, additions, removals
 from coord.tools.users.state import State, StoredUser, permissions_of
 
 _STANDARD_OUTPUT: Final = ("-", "/dev/stdout")
-_KEEP_FILE: Final = "name another file, or move this one aside: it may have the only copy of a password"
+_KEEP_FILE: Final = "choose another file, or move the existing one aside: it may hold the only copy of a password"
 
 
 def is_printed(file: str) -> bool:
@@ -49,25 +49,30 @@ def add_user(
     """
     name = user.name
     if user.grants and not user.has_own_role:
-        raise bad_arguments(f"the role {name} is built in", "choose another name for this user")
+        raise bad_arguments(
+            f"cannot create a role for the user {name}: a built-in role has that name",
+            "choose another name for this user",
+        )
     has_user = name in client.user_list().names
     has_role = name in client.role_list().names
     path = Path(file) if file and not is_printed(file) else None
     if path and path.exists() and not has_user:
         # The profile file exists but its user does not, so neither reuse nor overwrite the file. It may belong to
         # another cluster, or hold a leaked password that was the reason for deleting the user.
-        raise CommandError(f"{file} exists, but this cluster has no user {name}", hint=_KEEP_FILE)
+        raise CommandError(
+            f"the profile file {file} already exists, but this cluster has no user {name}", hint=_KEEP_FILE
+        )
     if saved := _saved(file, name, user.password) if path and path.exists() else None:
         _check_namespace(saved, user.namespace)
         user = evolve(user, password=saved.password)
     if has_user and not (saved and _can_log_in(settings, name, user.password)):
-        hint = f"choose another, or 'coord user delete {name}' if no person or program logs in as that user"
-        raise CommandError(f"the user {name} exists already", hint=hint)
+        hint = f"choose another name, or run 'coord user delete {name}' if no person or program logs in as that user"
+        raise CommandError(f"the user {name} already exists", hint=hint)
     if user.grants and has_role and not has_user:
         # Do not reuse an existing role of that name. It may allow more than was requested, and the users who already
         # have it would gain the new permissions.
-        hint = f"choose another, or 'coord role delete {name}' if no other user has that role"
-        raise CommandError(f"the role {name} exists already", hint=hint)
+        hint = f"choose another user name, or run 'coord role delete {name}' if no other user has that role"
+        raise CommandError(f"cannot create a role for the new user: the role {name} already exists", hint=hint)
     if path and not saved:
         _check_folder(path)
     if quota is not None:
@@ -129,7 +134,9 @@ def renew_password(
     saved = _saved(file, name) if path.exists() else None
     waiting = _saved(str(pending), name).password if pending.exists() else ""
     if saved and not (waiting or _shares_ca(saved, settings.profile) or _can_log_in(settings, name, saved.password)):
-        raise CommandError(f"{file} may be the profile of another cluster", hint=_KEEP_FILE)
+        raise CommandError(
+            f"will not overwrite {file}, because it may be a profile for another cluster", hint=_KEEP_FILE
+        )
     if saved and namespace:
         _check_namespace(saved, namespace)
     current = _current(settings, saved, namespace)
@@ -138,8 +145,14 @@ def renew_password(
     # While the user's old password is still valid, the cluster refuses a further password change. So continue only if
     # this is a rerun of the command, and `password` is already the user's newest password.
     if has_old and not ((given or waiting or saved) and _is_newest(settings, name, password)):
-        hint = f"when 'coord user get {name}' shows nobody who uses it, run 'coord user passwd {name} --end-old'"
-        raise CommandError(f"the user {name} has an old password already", hint=hint)
+        hint = (
+            f"when 'coord user get {name}' shows that no client uses the old password, run 'coord user passwd {name} "
+            "--end-old'"
+        )
+        raise CommandError(
+            f"cannot change the password of {name} again while the old password from the last change is still valid",
+            hint=hint,
+        )
     with file_errors():
         if not has_old:
             write_atomically(pending, render_profile(evolve(current, user=name, password=password)), 0o600)
@@ -156,7 +169,10 @@ def _check_namespace(saved: Profile, namespace: str) -> None:
     """
     if (saved.namespace or "") != namespace:
         has = f"the namespace {saved.namespace}" if saved.namespace else "no namespace"
-        raise CommandError(f"{saved.path} exists, and has {has}", hint=f"give the same, or {_KEEP_FILE}")
+        raise CommandError(
+            f"the profile {saved.path} already exists with {has}, which differs from the requested namespace",
+            hint=f"use the same namespace as that profile, or {_KEEP_FILE}",
+        )
 
 
 def _current(settings: Settings, saved: Profile | None, namespace: str) -> Profile:
@@ -175,7 +191,9 @@ def _current(settings: Settings, saved: Profile | None, namespace: str) -> Profi
 
 def _check_folder(path: Path) -> None:
     if not os.access(path.parent, os.W_OK):
-        raise CommandError(f"the directory of {path} is missing, or you may not write to it", hint="name another file")
+        raise CommandError(
+            f"cannot create {path}: its directory does not exist or is not writable", hint="choose another file"
+        )
 
 
 def _save(
@@ -194,7 +212,9 @@ def _saved(file: str, name: str, password: str = "") -> Profile:
             saved = read_profile(file)
             if saved.user == name and saved.password and password in ("", saved.password):
                 return saved
-    raise CommandError(f"{file} exists, and is not this user's profile", hint="name another file")
+    raise CommandError(
+        f"{file} already exists, and is not a profile with this user's name and password", hint="choose another file"
+    )
 
 
 def _shares_ca(one: Profile, other: Profile) -> bool:

@@ -90,11 +90,16 @@ def why_no_holder(lock: LockStatus) -> str:
     older = f"the older key {as_text(first.behind)}" if first.behind else f"an older key below {name}/"
     cause = ""
     if job := _KEY_OF_JOB.match(first.behind):
-        cause = f" That key belongs to the job {as_text(job[1])} of 'coord once', whose keys stay: rename the lock."
+        cause = (
+            f" That key belongs to the 'coord once' job {as_text(job[1])}, whose keys are permanent: rename the lock."
+        )
     if first.may_hold:
-        text = f"It is not known who has {name}: a client of etcd waits for {older}, and a client of coord does not."
+        text = (
+            f"The holder of the lock {name} is unknown: its first waiter is blocked by {older} if it is an etcd "
+            "client, but not if it is a coord client."
+        )
         return text + cause
-    return f"Nobody has {name}: a client of etcd waits for {older}.{cause}"
+    return f"Nobody holds the lock {name}: its first waiter is an etcd client, which is blocked by {older}.{cause}"
 
 
 def layout(response: LocksResponse, prefix: bytes, *, as_table: bool, with_time: bool) -> bytes:
@@ -103,7 +108,7 @@ def layout(response: LocksResponse, prefix: bytes, *, as_table: bool, with_time:
     before = f"{time.strftime('%H:%M:%S')}\n" if with_time else ""
     after = "".join(f"{printable(why_no_holder(lock))}\n" for lock in response.locks if not lock.holders)
     if response.more:
-        after += "There are more locks: give a longer prefix.\n"
+        after += "Not all locks are shown: use a longer prefix to narrow the list.\n"
     if with_time:
         after += "\n"
     if not rows:

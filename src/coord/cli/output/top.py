@@ -74,7 +74,7 @@ def layout(view: View, columns: int, rows: int | None = None) -> list[Line]:
     ]
     # Omit this section unless there are user limits: most clusters have none, and older nodes do not support them.
     if view.limits.answer and view.limits.answer.limits:
-        lists.insert(1, _section("Fullest limits of users", view.limits, _limits, columns))
+        lists.insert(1, _section("Users closest to their limits", view.limits, _limits, columns))
     # Shorten the longest section until the screen fits. Each section keeps at least four lines: its blank separator,
     # its title and two more.
     while rows is not None and len(head) + sum(map(len, lists)) > rows and len(longest := max(lists, key=len)) > 4:
@@ -121,7 +121,7 @@ def _cluster(part: Part[OverviewResponse], columns: int) -> Iterator[Line]:
         return
     yield from _wrapped(seen.summary, columns, _STYLES.get(seen.state, _ALERT))
     rate = seen.requests_per_s
-    facts = ["Requests and sync times need the role root" if rate is None else f"{rate} requests/s"]
+    facts = ["Request rates and sync times are shown only to the role root" if rate is None else f"{rate} requests/s"]
     if seen.backup_age_s is not None:
         facts.append(f"last backup {seen.backup_age_s // 60} min ago")
     yield from _wrapped(", ".join([*facts, f"as {seen.node} sees it"]), columns)
@@ -175,15 +175,15 @@ def _clients(response: ConnectionsResponse, columns: int) -> Iterator[Line]:
     if response.count > len(rows):
         yield f"and {response.count - len(rows)} more: see 'coord clients'", _FAINT
     if response.silent:
-        yield f"without those of {', '.join(response.silent)}", _FAINT
+        yield f"not included: the clients of {', '.join(response.silent)} (no answer)", _FAINT
 
 
 def _limits(response: LimitUseResponse, columns: int) -> Iterator[Line]:
     yield from _table(LIMIT_HEADER, list(map(limit_row, response.limits[:ROWS_MAX])), columns)
     if len(response.limits) > ROWS_MAX:
-        yield "There are more: see 'coord user limit'", _FAINT
+        yield "More limits are not shown: see 'coord user limit'", _FAINT
     if response.silent:
-        yield f"without the use at {', '.join(response.silent)}", _FAINT
+        yield f"not included: the usage on {', '.join(response.silent)} (no answer)", _FAINT
 
 
 def _awaited(response: LocksResponse) -> list[LockStatus]:
@@ -203,7 +203,11 @@ def _locks(response: LocksResponse, columns: int) -> Iterator[Line]:
     if rows:
         yield from _table(("name", ">waiters", "holder"), rows, columns)
     else:
-        yield f"Nobody waits for {'one of the first locks' if response.more else 'a lock that you may see'}.", ""
+        yield (
+            "No client is waiting for "
+            f"{'any of the locks that were checked' if response.more else 'a lock that you may see'}.",
+            "",
+        )
     if response.more or len(locks) > len(rows):
         yield "There are more locks: see 'coord locks'", _FAINT
 
@@ -217,7 +221,7 @@ def _incidents(response: IncidentsResponse, columns: int) -> Iterator[Line]:
     if response.unseen:
         yield from _wrapped(" ".join(response.unseen), columns, _FAINT)
     if response.silent:
-        yield f"without the events of {', '.join(response.silent)}", _FAINT
+        yield f"not included: the events of {', '.join(response.silent)} (no answer)", _FAINT
 
 
 def _wrapped(text: str, columns: int, style: str = "") -> list[Line]:

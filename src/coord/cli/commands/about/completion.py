@@ -17,7 +17,7 @@ _SHELLS: Final = ("bash", "zsh", "fish")
 
 def _completion(line: Parsed, settings: Settings) -> None:
     if len(line.words) != 1 or line.words[0] not in _SHELLS:
-        raise bad_arguments(f"completion needs one argument: {', '.join(_SHELLS)}")
+        raise bad_arguments(f"completion needs one argument, the name of a shell: {', '.join(_SHELLS)}")
     from click.shell_completion import get_completion_class
 
     root = click.get_current_context().find_root().command

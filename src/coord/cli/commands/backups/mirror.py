@@ -39,16 +39,27 @@ only once a second, so the measured lag is above zero even when the target has e
 
 def _mirror(line: Parsed, settings: Settings) -> None:
     if len(line.words) != 2:
-        raise bad_arguments("mirror takes a source and a target", "coord mirror SOURCE TARGET --prefix=cfg/")
+        raise bad_arguments(
+            "mirror needs two arguments: the endpoints of the source cluster and of the target cluster",
+            "coord mirror SOURCE TARGET --prefix=cfg/",
+        )
     printer = settings.printer("report")
     if line.number("max-txn-ops") < 2:
-        raise bad_arguments(f"--max-txn-ops={line.number('max-txn-ops')}", "it takes 2 or more")
+        raise bad_arguments(
+            f"invalid value --max-txn-ops={line.number('max-txn-ops')}", "--max-txn-ops must be at least 2"
+        )
     here = _source_settings(line)
     there = settings_with("dest-", line, settings)
     # Neither side of a mirror may use a namespace (an implicit key prefix). The key in which the mirror records its
     # progress lies outside any namespace, and `--replace` must overwrite exactly the range that the command line shows.
-    here.refuse_namespace("a mirror copies whole keys", f"give --namespace= and --prefix={here.namespace}")
-    there.refuse_namespace("a mirror copies whole keys", "give a --dest-profile without one, and --dest-prefix")
+    here.refuse_namespace(
+        "'coord mirror' works only with full key names",
+        f"to mirror the keys of that namespace, pass an empty --namespace= and --prefix={here.namespace}",
+    )
+    there.refuse_namespace(
+        "'coord mirror' works only with full key names",
+        "use a --dest-profile that has no namespace, and set the target's prefix with --dest-prefix",
+    )
     source = cluster_of("source", line.words[0], here)
     target = cluster_of("target", line.words[1], there, "dest-")
     there = evolve(there, endpoints=tuple(line.words[1].split(",")), password=target.password)
@@ -151,8 +162,8 @@ def _finish(mirror: Mirror, printer: Printer) -> None:
         "left_alone": len(mirror.left_alone),
     }
     words = [
-        f"Both sides have the same keys: {done.keys}, at the source's revision {done.revision}. "
-        f"Leases that came along: {done.leases}.",
+        f"Both clusters have the same keys ({done.keys} in total), as of the source's revision {done.revision}. "
+        f"Leases copied: {done.leases}.",
         *locks_left_alone(mirror),
         "The mirror has ended. Start your programs with the target's endpoints.",
     ]
@@ -201,30 +212,50 @@ mirror = Command(
     _mirror,
     usage="<source> <target> [flags]",
     text="""
-    Copy keys to another cluster, and then each change, until you stop it. Either side may be coord or etcd.
+    Copy keys to another cluster, and keep copying each change until you stop the command. Either cluster may be coord
+    or etcd.
 
-    If it is started again, it resumes where it was, deletes included. Its checkpoint is a key of the target below
-    'coord/mirror/'. Nobody else may write the copied keys there. Leases stay behind, and the copies of their keys
-    go when the source deletes them. Global flags such as --user and --cacert are for the source.
+    After a restart, the mirror resumes where it stopped, and misses no deletes. It keeps its checkpoint in the target,
+    in a key below 'coord/mirror/'. No other client may write the copied keys in the target. Leases are not copied while
+    it runs: the copy of a leased key is deleted when the source deletes that key. Global flags such as --user and
+    --cacert apply to the source.
 
-    To switch to the target, stop the programs that write to the source, and run this with --finish. It compares both
-    sides, copies the leases and ends.
+    To switch to the target, stop the programs that write to the source, and run this with --finish. That compares both
+    clusters, copies the leases, and exits.
     """,
     examples="coord mirror https://etcd1:2379,https://etcd2:2379 127.0.0.1:7379 --prefix=cfg/ --cacert=etcd-ca.crt",
     flags=(
-        Flag("prefix", "Only copy keys that begin with this.", "", text_value, "PREFIX"),
-        Flag("dest-prefix", "What the copies begin with instead; by default, the same.", "", text_value, "PREFIX"),
-        Flag("replace", "Make keys equal that the target has already, and delete those that the source lacks."),
-        Flag("finish", "Copy what is missing and the leases, compare both sides, and end the mirror."),
-        Flag("interval", "How often to show the state while it changes.", 10.0, duration_value, "DURATION"),
+        Flag("prefix", "Copy only the keys that begin with this prefix.", "", text_value, "PREFIX"),
+        Flag(
+            "dest-prefix",
+            "Prefix that replaces --prefix in the copied keys. By default, keys keep their names.",
+            "",
+            text_value,
+            "PREFIX",
+        ),
+        Flag(
+            "replace",
+            "Mirror even if the target already has keys under the prefix. They are overwritten, or deleted if the "
+            "source does not have them.",
+        ),
+        Flag("finish", "Copy the remaining changes and the leases, compare both clusters, and end the mirror."),
+        Flag(
+            "interval", "How often to print the mirror's progress while it changes.", 10.0, duration_value, "DURATION"
+        ),
         Flag("metrics", "Serve metrics for Prometheus at this address, below /metrics.", "", text_value, "HOST:PORT"),
-        Flag("max-txn-ops", "The most operations in a transaction of the target.", MAX_TXN_OPS_DEFAULT, int_value, "N"),
+        Flag(
+            "max-txn-ops",
+            "Maximum number of operations in one transaction on the target.",
+            MAX_TXN_OPS_DEFAULT,
+            int_value,
+            "N",
+        ),
         Flag("dest-profile", "A profile with the CA and the credentials for the target.", "", text_value, "FILE"),
         Flag("dest-user", "The user name for the target.", "", text_value, "NAME[:PASSWORD]"),
-        Flag("dest-password", "The password of that user.", "", text_value, "PASSWORD"),
-        Flag("dest-cacert", "As --cacert, for the target.", "", text_value, "FILE"),
-        Flag("dest-cert", "As --cert, for the target.", "", text_value, "FILE"),
-        Flag("dest-key", "As --key, for the target.", "", text_value, "FILE"),
-        Flag("dest-insecure-skip-tls-verify", "As --insecure-skip-tls-verify, for the target."),
+        Flag("dest-password", "The password for --dest-user.", "", text_value, "PASSWORD"),
+        Flag("dest-cacert", "Like --cacert, but for the target cluster.", "", text_value, "FILE"),
+        Flag("dest-cert", "Like --cert, but for the target cluster.", "", text_value, "FILE"),
+        Flag("dest-key", "Like --key, but for the target cluster.", "", text_value, "FILE"),
+        Flag("dest-insecure-skip-tls-verify", "Like --insecure-skip-tls-verify, but for the target cluster."),
     ),
 )

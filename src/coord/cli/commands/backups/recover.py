@@ -42,12 +42,15 @@ _VARIABLES = ("COORD_CONFIG_FILE", "COORD_DATA_DIR")
 def _recover(line: Parsed, settings: Settings) -> None:
     modes = [name for name in ("show", "resume", "long-revisions") if line.on(name)]
     if len(modes) > 1:
-        raise bad_arguments(f"--{modes[0]} and --{modes[1]} exclude each other", "leave out one")
+        raise bad_arguments(f"--{modes[0]} and --{modes[1]} cannot be used together", "remove one of the two flags")
     if line.on("show"):
         _show(line, settings)
         return
     if line.words:
-        raise bad_arguments("recover changes one directory", "name it with --data-dir; --show takes several")
+        raise bad_arguments(
+            "recover accepts directories as arguments only with --show",
+            "specify the directory to recover with --data-dir",
+        )
     if line.on("resume"):
         _refuse_copy(line)
         _resume(_data_dir(line), settings, is_forced=line.on("force"))
@@ -66,8 +69,9 @@ def _recover(line: Parsed, settings: Settings) -> None:
         words = [_recovered(survivor, revision), *notes]
     if names:
         words.append(
-            f"Start its node. When it is ready, start {names} with empty data directories. Move their old ones aside, "
-            "because those may hold writes that this one lacks."
+            f"Start the recovered member's node. When it is ready, start {names} with empty data directories. Move "
+            "their old directories aside and keep them, because they may hold writes that the recovered member does "
+            "not have."
         )
     summary = {"data_dir": str(path), "revision": revision, "totalKey": keys}
     show(printer.report(Report("recover", (), (), summary, [*words, WAIT_FOR_HOLDERS])))
@@ -97,7 +101,7 @@ def _is_on_host(line: Parsed) -> bool:
     named = [name for name in _PLACES if name in line.given]
     if "dir" in line.given:
         if named:
-            raise bad_arguments(f"--dir and --{named[0]} exclude each other", "leave out one")
+            raise bad_arguments(f"--dir and --{named[0]} cannot be used together", "remove one of the two flags")
         return True
     # For compatibility, without flags the command uses the data directory that `coord serve` would use. It targets the
     # node from `coord init` only if no flag, variable or default directory points elsewhere.
@@ -143,9 +147,9 @@ def _resume(path: Path, settings: Settings, *, is_forced: bool) -> None:
     with file_errors():
         chosen = resume_cluster(path, _random64(), is_forced=is_forced)
     words = [
-        f"Cluster {chosen:x} serves again. Its other members follow by themselves.",
-        "The other cluster keeps its data, and stops when it starts within reach of this one. Wait out the longest TTL "
-        "of your sessions before clients may lock again.",
+        f"Cluster {chosen:x} is serving again. Its other members resume automatically.",
+        "The other cluster keeps its data. If it is started again, it stops serving as soon as it reaches this one. "
+        "Wait for the longest TTL of your sessions before you let clients acquire locks again.",
     ]
     show(printer.report(Report("recover", (), (), {"data_dir": str(path), "chosen": f"{chosen:x}"}, words)))
 
@@ -165,7 +169,7 @@ def _config(line: Parsed) -> ServeConfig:
 def _confirm(survivor: OfflineMember, line: Parsed) -> None:
     """Print which data the recovery may lose, and ask for confirmation. Raises `CommandError` if the user declines."""
     assert survivor.member is not None
-    show_message(f"{survivor.member.name} will be a cluster of its own, with what {survivor.path} holds:")
+    show_message(f"{survivor.member.name} will become a new single-member cluster, with the data in {survivor.path}:")
     for text in (_describe(survivor), *_possible_losses(survivor)):
         show_message(f"- {text}")
     # S55: the warning about --long-revisions must come before the confirmation prompt. A recovery changes the data
@@ -176,7 +180,7 @@ def _confirm(survivor: OfflineMember, line: Parsed) -> None:
             "If coord 0.6 has restored or recovered this cluster on other hosts, its fencing tokens had 16 digits, "
             "and the new ones can be lower. In that case, recover with --long-revisions."
         )
-    confirm(line, "Go on?")
+    confirm(line, "Continue?")
 
 
 def _describe(survivor: OfflineMember) -> str:
@@ -189,22 +193,28 @@ def _describe(survivor: OfflineMember) -> str:
 def _possible_losses(survivor: OfflineMember) -> Iterator[str]:
     names = _others(survivor)
     if survivor.is_ahead_of_log:
-        yield "The log ends before the store, as in a copy of a running member. It may be torn: a backup is safer"
+        yield (
+            "The Raft log ends before the last entry that the store has applied, as in a copy of a running member's "
+            "directory. The data may be inconsistent, so restoring a backup is safer"
+        )
     if names:
         yield (
-            f"Writes that only {names} had are lost. If enough of them can start again for a majority, start them "
-            "instead, unless the disks were restored from snapshots: fencing tokens would then repeat. "
-            "'coord recover --show' shows for each data directory how new it is"
+            f"Writes that only {names} had will be lost. If enough of those members can be started to form a "
+            "majority, start them instead of recovering, unless the disks were restored from snapshots: fencing "
+            "tokens would then repeat. 'coord recover --show' shows how recent each data directory is"
         )
         yield (
-            f"If {names} return and reach the new cluster, one of the two stops. Clusters that cannot reach each other "
-            "both serve, and both grant locks: that remains your risk"
+            f"If {names} come back and reach the new cluster, either the old or the new cluster stops serving. If "
+            "the two cannot reach each other, both serve and both grant locks, which coord cannot prevent"
         )
     term, index = survivor.history.committed
     if (term, index) > survivor.place:
-        yield f"Missing is at least entry {index} of term {term}: another member had it"
+        yield f"At least entry {index} of term {term} is missing from this directory: another member had it"
     if survivor.uncertain:
-        yield f"The last {survivor.uncertain} entries may never have been acknowledged. They are kept"
+        yield (
+            f"The last {survivor.uncertain} log entries may never have been acknowledged to a client. The recovery "
+            "keeps them"
+        )
 
 
 def _others(survivor: OfflineMember) -> str:
@@ -228,7 +238,10 @@ class _Directory:
 
 def _show(line: Parsed, settings: Settings) -> None:
     if line.words and line.given.keys() & {"dir", *_PLACES}:
-        raise bad_arguments("--show takes its directories as arguments or from flags", "name all as arguments")
+        raise bad_arguments(
+            "--show cannot combine directory arguments with --dir, --data-dir or --config-file",
+            "pass all data directories as arguments",
+        )
     printer = settings.printer("report")
     found: list[_Directory] = []
     failures: list[str] = []
@@ -254,21 +267,27 @@ def _inspect(path: Path, survivor: OfflineMember) -> _Directory:
     row = (str(path), name, str(term), str(index), str(machine.revision), str(survivor.keys), _time(survivor))
     words = [f"{path}, {name}{f' beside {others}' if others else ''}: {_describe(survivor)}"]
     if survivor.is_alone:
-        words.append("  It needs no other member: start its node, unless its disk has come back from a snapshot")
+        words.append(
+            "  This member has a quorum by itself: start its node instead of recovering, unless its disk was "
+            "restored from a snapshot"
+        )
     return _Directory(str(path), survivor.place, machine.cluster_id, row, tuple(words))
 
 
 def _recommend(found: Sequence[_Directory]) -> list[str]:
     """Return advice on which data directory to recover from: the one with the highest last term and log index."""
     if len({each.cluster_id for each in found}) > 1:
-        return ["These are of several clusters, and cannot be compared."]
+        return ["These directories belong to different clusters, so they cannot be compared."]
     best = max(each.place for each in found)
     names = [each.path for each in found if each.place == best]
     if len(found) == 1:
-        return ["Of several hosts, the highest term is the best, and of equal terms the highest entry."]
+        return [
+            "If you have several hosts, recover the one with the highest term. If the terms are equal, choose the "
+            "highest entry."
+        ]
     if len(names) > 1:
-        return [f"The best are {joined(names)}. They are equal."]
-    return [f"The best is {names[0]}."]
+        return [f"The best directories to recover from are {joined(names)}. They are equally recent."]
+    return [f"The best directory to recover from is {names[0]}."]
 
 
 recover = Command(
@@ -276,26 +295,29 @@ recover = Command(
     _recover,
     usage="[flags], or --show [<dir> ...]",
     text="""
-    Make a cluster of one out of a member that is left, when most members are lost for good.
+    Turn a surviving member into a new single-member cluster, when the majority of members is permanently lost.
 
-    Run it also when all disks have come back from snapshots, even for a single member, so that fencing tokens rise.
+    Also run it when all disks were restored from snapshots, even in a single-member cluster, so that fencing tokens
+    keep increasing.
 
-    On a host from 'coord init' or 'coord join', it stops the node, recovers, starts it, and prints a 'coord join' line
-    for each lost host. After a failure or Ctrl-C, the same command finishes the job. With --data-dir or --config-file,
-    it changes only the directory of a stopped node, and the old members join with empty data directories.
+    On a host that 'coord init' or 'coord join' set up, it stops the node, recovers its data, starts it again, and
+    prints a 'coord join' line for each lost host. After a failure or Ctrl-C, run the same command again to finish. With
+    --data-dir or --config-file, it only changes the data directory of a stopped node, and the old members then rejoin
+    with empty data directories.
 
-    The directory keeps all that it has. The command first says what may be missing, and asks. It makes another cluster.
-    As after a restore, the revision jumps far ahead, and users log in again. The command refuses while it can reach
-    a quorum of the old cluster, or of its successor.
+    All data in the directory is kept. The command first lists what may be missing, and asks for confirmation. The
+    result is a new cluster. As after a restore, the revision jumps far ahead, and users must log in again. The command
+    refuses to run while it can reach a quorum of the old cluster, or of a cluster that has replaced it.
 
     Old members that return with their data stop serving when they reach the new cluster. The new cluster stops instead
-    only if it is still unused, and their quorum has served without a break. Clusters that cannot reach each other both
-    serve: that remains your risk.
+    only if it is still unused, and a quorum of the old members has served without interruption. If the two clusters
+    cannot reach each other, both serve, which coord cannot prevent.
 
-    --resume, on one stopped member, lets its cluster serve again, with higher fencing tokens. It changes nothing unless
-    a majority of that cluster runs, and you have stopped the nodes of the other one.
+    To choose the cluster that has stopped serving, run --resume on one of its members. That cluster then serves again,
+    with higher fencing tokens. Nothing is changed unless a majority of its members is running, and you have stopped the
+    nodes of the other cluster.
 
-    Take the best directory that is left. With --show, nothing is changed, and you see how new each one is.
+    Recover from the most recent data directory that is left. --show shows how recent each one is, and changes nothing.
     """,
     examples="""
     coord recover
@@ -304,13 +326,27 @@ recover = Command(
     coord recover --resume                # on a member that has stopped serving
     """,
     flags=(
-        Flag("data-dir", "The data directory of a member that does not run.", "", text_value, "DIR"),
+        Flag(
+            "data-dir",
+            "The data directory of the member. Its node must be stopped, except with --resume.",
+            "",
+            text_value,
+            "DIR",
+        ),
         Flag("config-file", "The file with the settings of the node.", "", text_value, "FILE"),
-        Flag("show", "Only show how new directories are."),
-        Flag("resume", "Let this member's stopped cluster serve again, in place of the other one. Its node must run."),
-        Flag("force", "Recover even if the old cluster still has a quorum. Resume even if tokens cannot rise."),
+        Flag("show", "Show how recent each data directory is, and change nothing."),
+        Flag(
+            "resume",
+            "Make this member's cluster serve again after it stopped in favor of another cluster. The member's node "
+            "must be running.",
+        ),
+        Flag(
+            "force",
+            "Recover even if the old cluster still has a quorum. With --resume, continue even if new fencing tokens "
+            "cannot be made higher than earlier ones.",
+        ),
         LONG_REVISIONS,
-        Flag("yes", "Do not ask."),
+        Flag("yes", "Do not ask for confirmation."),
         *HOST_FLAGS,
     ),
 )

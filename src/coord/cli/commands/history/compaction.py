@@ -28,8 +28,8 @@ compaction = Command(
     text="""
     Remove the history before a revision, to free space.
 
-    Older revisions can no longer be read or watched; the current keys stay. 'coord get x -w json' shows the current
-    revision. A cluster with --auto-compaction-retention does this by itself.
+    Older revisions can no longer be read or watched; the current keys are kept. 'coord get x -w json' shows the current
+    revision. A cluster with --auto-compaction-retention does this automatically.
     """,
     examples="""
     coord compaction 1234

@@ -40,14 +40,15 @@ diff = Command(
     text="""
     Show the keys whose value or lease differs between two revisions or times.
 
-    Without a prefix, it compares all keys. Times are good to a second. A time without a zone is that of this host.
+    Without a prefix, it compares all keys. Times are accurate to one second. A time without a zone is in this host's
+    zone.
     """,
     examples="""
     coord diff --from 10m cfg/               # the same as "10m ago"
     coord diff --from 1200 --to 2027-01-31T09:55:00Z
     """,
     flags=(
-        Flag("from", "The first state.", None, moment_value, "REVISION|TIME"),
-        Flag("to", "The second state. The default is the present.", None, moment_value, "REVISION|TIME"),
+        Flag("from", "The revision or time to compare from.", None, moment_value, "REVISION|TIME"),
+        Flag("to", "The revision or time to compare to. The default is now.", None, moment_value, "REVISION|TIME"),
     ),
 )

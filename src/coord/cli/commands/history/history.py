@@ -36,7 +36,7 @@ _KEYS_LISTED: Final = 100
 def _history(line: Parsed, settings: Settings) -> None:
     is_prefix = line.on("prefix")
     if len(line.words) != 1 or not (line.words[0] or is_prefix):
-        raise bad_arguments("history takes one key", _USAGE)
+        raise bad_arguments("history needs exactly one argument: a key, or a prefix with --prefix", _USAGE)
     if line.number("limit") < 0 or line.number("rev") < 0:
         raise bad_arguments("--limit and --rev cannot be negative")
     output = Output(settings, "changes" if is_prefix else "versions")
@@ -102,7 +102,7 @@ def _of_key(client: BlockingClient, line: Parsed, after: int, authors: Authors, 
             break
     words = [] if count else [f"{quote(key)} has no versions{_range_text(line)}."]
     if revision:
-        words.append(f"There are older versions: go on with --rev={revision}.")
+        words.append(f"There are older versions: to list them, use --rev={revision}.")
     elif page.compact_revision > after:
         words.append(f"The history before revision {page.compact_revision} is compacted.")
     summary = {"more": bool(revision), "next_revision": revision, "compact_revision": page.compact_revision}
@@ -127,11 +127,11 @@ def _of_prefix(client: BlockingClient, line: Parsed, after: int, authors: Author
         query = evolve(query, until=page.older)
     words = [] if count else [f"No key that begins with {quote(prefix)} has changed{_range_text(line)}."]
     if page.older:
-        words.append(f"There are older changes: go on with --rev={page.older}.")
+        words.append(f"There are older changes: to list them, use --rev={page.older}.")
     if page.compact_revision > max(after, page.older):
         words.append(
-            f"The history before revision {page.compact_revision} is compacted. "
-            "Of that time, only the keys that still had their value then are listed."
+            f"The history before revision {page.compact_revision} is compacted. Earlier writes are listed only if "
+            "their value was still current at that revision."
         )
     summary = {"more": bool(page.older), "next_revision": page.older, "compact_revision": page.compact_revision}
     output.end([*words, *authors.notes()], prefix=prefix, **summary, **authors.summary())
@@ -194,11 +194,11 @@ history = Command(
     text="""
     List the puts and deletes of a key that are not compacted, the newest first, and who made them.
 
-    Each line has the revision, the time and the change. Long values are cut: 'coord get KEY --rev=N' shows all of one.
-    The author follows on a terminal, in JSON, and with --authors or --prefix.
+    Each line has the revision, the time and the change. Long values are shortened: 'coord get KEY --rev=N' shows the
+    whole value. The author is also shown on a terminal, in JSON, and with --authors or --prefix.
 
-    With --prefix, it lists the newest 100 writes to all keys that begin so, also to those that no longer exist. A write
-    of many keys is one line.
+    With --prefix, it lists the newest 100 writes to keys with that prefix, including keys that no longer exist. A write
+    of several keys is shown as one line.
     """,
     examples="""
     coord history cfg/port
@@ -206,10 +206,19 @@ history = Command(
     coord history cfg/ --prefix --since "1h ago"
     """,
     flags=(
-        Flag("authors", "Show who made each change, also in a pipe. --authors=false never does."),
+        Flag(
+            "authors",
+            "Show who made each change, even if the output is piped. --authors=false always hides the authors.",
+        ),
         Flag("prefix", "List the changes of all keys that begin with the argument."),
         Flag("since", f"Show only changes from this revision or time on: {TIME_EXAMPLES}.", "", moment_value, "WHEN"),
-        Flag("limit", "The most to show. 0 shows all. --prefix without --since shows 100.", 0, int_value, "N"),
-        Flag("rev", "Begin at this revision, and not at the newest.", 0, int_value, "N"),
+        Flag(
+            "limit",
+            "Maximum number of changes to show; 0 is no limit. With --prefix and without --since, the default is 100.",
+            0,
+            int_value,
+            "N",
+        ),
+        Flag("rev", "List changes from this revision backwards, instead of from the newest.", 0, int_value, "N"),
     ),
 )

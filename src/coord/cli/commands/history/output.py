@@ -36,7 +36,7 @@ class Output:
         self._name = name
         self._objects: list[dict[str, Any]] = []
         if settings.hex:
-            report_ignored(["--hex has no effect here: bytes that are no text are always escaped"])
+            report_ignored(["--hex has no effect on this command: unprintable bytes are always escaped"])
 
     def row(self, line: str, fields: dict[str, Any]) -> None:
         """Add one row: `line` is its text form and `fields` its JSON form, in which keys and values are still bytes."""

@@ -52,18 +52,21 @@ def _revert(line: Parsed, settings: Settings) -> None:
     if plan.left_alone:
         show_message(HOW_TO_INCLUDE)
     if prefix in plan.leased and is_of_lock(plan.leased[prefix]):
-        show_message("That key holds or awaits a lock, or has done so. Only its owner puts it.")
+        show_message(
+            "That key is not reverted, because it is or was a client's entry in a lock, which only that client may "
+            "write."
+        )
     elif prefix in plan.leased:
-        show_message("With --one-key, a key is put back in spite of a lease.")
+        show_message("To revert that key even though it has or had a lease, add --one-key.")
     counts = counts_text(Counter(map(kind_of, plan.changes.values())))
     revision = None
     if not plan.changes:
         words = f"There is nothing to revert to revision {plan.target}."
     elif line.on("dry-run"):
-        words = f"The plan for revision {plan.target}: {counts}. Nothing was changed."
+        words = f"Reverting to revision {plan.target} would make these changes: {counts}. Nothing was changed."
     else:
         unseen = () if output.is_on_screen else map(change_line, plan.changes.values())
-        confirm(line, f"Revert this to revision {plan.target}?", details=unseen)
+        confirm(line, f"Revert these keys to revision {plan.target}?", details=unseen)
         with settings.writer() as client:
             revision = write_plan(client, plan)
         words = f"Reverted to revision {plan.target}: {counts}. The revision is now {revision}."
@@ -75,20 +78,24 @@ revert = Command(
     _revert,
     usage="--to=<revision|time> [prefix] [flags]",
     text="""
-    Put keys back as they were at a revision or a time. Without a prefix, it takes all keys.
+    Revert keys to their state at an earlier revision or time. Without a prefix, it reverts all keys.
 
-    It shows the plan and asks. Then it makes all changes in one transaction, or none. It makes none if somebody's
-    write has altered the plan meanwhile. Keys with a lease, then or now, are left alone. So are queues and jobs.
+    It shows the planned changes, and asks for confirmation. Then it makes all of them in one transaction. If another
+    client's write has invalidated the plan meanwhile, it changes nothing. It skips keys that have a lease now or had
+    one at that revision, and the keys of queues and jobs.
     """,
     examples="""
     coord revert --to 10m cfg/ --dry-run     # the same as "10m ago"
     coord revert --to 1200 cfg/ --yes
     """,
     flags=(
-        Flag("to", "The state to go back to.", None, moment_value, "REVISION|TIME"),
-        Flag("one-key", "Take only the key of this name, also if it has or had a lease."),
+        Flag("to", "The revision or time to revert to.", None, moment_value, "REVISION|TIME"),
+        Flag(
+            "one-key",
+            "Treat the argument as a single key instead of a prefix, and revert it even if it has or had a lease.",
+        ),
         WITH_QUEUES_AND_JOBS,
-        Flag("dry-run", "Only show the plan."),
-        Flag("yes", "Do not ask."),
+        Flag("dry-run", "Show the planned changes, without making them."),
+        Flag("yes", "Do not ask for confirmation."),
     ),
 )

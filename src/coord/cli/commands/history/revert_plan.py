@@ -96,8 +96,9 @@ def make_plan(client: BlockingClient, prefix: bytes, target: int, spared: Catalo
 def too_large() -> CommandError:
     """Return the error for a plan that does not fit into one write."""
     return CommandError(
-        f"nothing was changed: one transaction takes {REVERT_KEYS_MAX} keys and --max-request-bytes at most",
-        hint="revert longer prefixes, one by one",
+        f"nothing was changed: the revert is too large for one transaction, which is limited to {REVERT_KEYS_MAX} "
+        "keys and to the nodes' --max-request-bytes",
+        hint="split the revert: run it for longer prefixes, one at a time",
     )
 
 
@@ -125,7 +126,10 @@ def _of_key(client: BlockingClient, plan: Plan, then: KeyValue | None) -> Plan:
         and then.lease
         and client.lease_time_to_live(then.lease).ttl_s < 0
     ):
-        show_message("Warning: the lease of that version has ended. The key gets none, and stays until it is deleted")
+        show_message(
+            "Warning: the lease that the key had at that revision has expired or was revoked. The key is reverted "
+            "without a lease, so it will exist until it is deleted"
+        )
         change = KeyChange(key, change.before, then._replace(lease=LeaseId(0)))
     plan.is_one_key = True
     plan.add(change, with_leases=with_leases)
@@ -141,10 +145,12 @@ def _before_compaction(client: BlockingClient, plan: Plan, oldest: int) -> Plan:
     prefix = plan.prefix
     target = plan.target
     is_one_key = plan.is_one_key
-    compacted = f"the history at revision {target} is compacted"
+    compacted = f"the history at revision {target} has been compacted"
     if prefix and (then := _pair_at(client, prefix, oldest)) and then.mod_revision <= target:
         if not is_one_key:
-            show_message(f"This takes only the key {quote(prefix)}, because the rest of {compacted}.")
+            show_message(
+                f"Only the key {quote(prefix)} is reverted, not other keys with that prefix, because {compacted}."
+            )
         return _of_key(client, plan, then)
     if not is_one_key:
         kept = client.range_response(
@@ -153,11 +159,14 @@ def _before_compaction(client: BlockingClient, plan: Plan, oldest: int) -> Plan:
         is_last_put = not kept.more and {pair.mod_revision for pair in kept.kvs if not pair.lease} == {target}
         if is_last_put and (plan := _of_prefix(client, evolve(plan, target=oldest))).changes:
             show_message(
-                f"Warning: {compacted}. Revision {oldest} has the same values, but lacks any key that was deleted "
-                "between the two"
+                f"Warning: {compacted}, so revision {oldest} is used instead. It has the same values, but keys that "
+                "were deleted between the two revisions cannot be restored"
             )
             return plan
-    hint = f"it begins at revision {oldest}. For an older version that 'coord history' lists, name its whole key"
+    hint = (
+        f"the history begins at revision {oldest}. To revert to an older version that 'coord history' still lists, "
+        "specify the whole key instead of a prefix"
+    )
     raise CommandError(compacted, hint=hint)
 
 

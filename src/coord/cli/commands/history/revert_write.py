@@ -40,12 +40,14 @@ def write_plan(client: BlockingClient, plan: Plan) -> int:
             return revision
         if key := plan.advance(client):
             raise CommandError(
-                f"nothing was changed: somebody wrote {quote(key)} after the plan was made",
-                hint="run the command again for a new plan. If that key changes all the time, revert longer prefixes",
+                f"nothing was changed: another client wrote {quote(key)} after the plan was made",
+                hint="run the command again for a new plan. If that key changes constantly, revert longer prefixes "
+                "that do not include it",
             )
     raise CommandError(
-        "nothing was changed: others keep writing there, or the plan is too large to compare each of its keys",
-        hint="revert longer prefixes, one by one, or raise --max-request-bytes and --max-txn-ops",
+        "nothing was changed: other clients keep writing below this prefix, or the revert is too large to check each "
+        "of its keys for concurrent changes",
+        hint="revert longer prefixes one at a time, or raise the nodes' --max-request-bytes and --max-txn-ops",
     )
 
 
@@ -115,7 +117,7 @@ def _report_late_write(client: BlockingClient, plan: Plan, revision: int) -> Non
     """
     try:
         if key := plan.advance(client, revision - 1):
-            show_message(f"Warning: somebody wrote {quote(key)} during the revert. That change stays")
+            show_message(f"Warning: another client wrote {quote(key)} during the revert. That change was not reverted")
     except (CommandError, errors.CoordError) as error:
         show_message(f"Warning: it is not known whether other keys were written during the revert: {error}")
 

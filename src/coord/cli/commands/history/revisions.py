@@ -32,14 +32,14 @@ def moment_value(text: str) -> Moment:
     try:
         time_ms = parse_time_ms(text, int(time.time() * 1000))
     except ValueError:
-        raise ValueError(f"allowed are a revision from 1 on, and a time such as {TIME_EXAMPLES}") from None
+        raise ValueError(f"must be a revision of at least 1, or a time such as {TIME_EXAMPLES}") from None
     return Moment(text, time_ms=end_of_second_ms(time_ms))
 
 
 def prefix_of(line: Parsed, usage: str) -> bytes:
     """Return the key prefix given as the command's only argument, or the empty prefix if there is no argument."""
     if len(line.words) > 1:
-        raise bad_arguments("this command takes one prefix at most", usage)
+        raise bad_arguments("too many arguments: this command accepts at most one prefix", usage)
     return os.fsencode(line.words[0]) if line.words else b""
 
 
@@ -61,8 +61,11 @@ def revision_of(client: BlockingClient, line: Parsed, flag: str) -> int:
     if found.low != found.high:
         low = max(found.low, found.compact_revision)
         raise CommandError(
-            f"the revision at {moment.text} is not known: revisions there have no time, or members' clocks disagree",
-            hint=f"name a revision from {low} to {found.high}" if low < found.high else f"name revision {low}",
+            f"cannot determine the revision at {moment.text}: the revisions around that time have no timestamps, or "
+            "the members' clocks disagree",
+            hint=f"instead of a time, specify a revision from {low} to {found.high}"
+            if low < found.high
+            else f"instead of a time, specify revision {low}",
         )
     return found.low
 
@@ -87,4 +90,6 @@ def revision_errors(before: int, after: int = 0) -> Iterator[None]:
 
 
 def _compacted(what: str, compact_revision: int) -> CommandError:
-    return CommandError(f"the history at {what} is compacted", hint=f"it begins at revision {compact_revision}")
+    return CommandError(
+        f"the history at {what} has been compacted", hint=f"the oldest available revision is {compact_revision}"
+    )

@@ -49,7 +49,7 @@ delete = Command(
     _delete,
     usage="<key> [range_end] [flags]",
     text="""
-    Delete a key, or all keys from <key> up to but without [range_end], in byte order.
+    Delete a key, or all keys from <key> up to but not including [range_end], in byte order.
 
     Prints the number of deleted keys, and with --prev-kv the keys and values.
     """,

@@ -70,9 +70,11 @@ def parse_get(line: Parsed) -> GetArguments:
     if not line.words:
         raise bad_arguments(
             "get command needs one argument as key and an optional argument as range_end",
-            "every key: coord get '' --prefix",
+            "to get every key: coord get '' --prefix",
         )
-    refuse_extra_arguments(line, 2, "a key with blanks stands in quotes, and each key is a command of its own")
+    refuse_extra_arguments(
+        line, 2, "put quotes around a key that contains spaces, and run a separate command for each key"
+    )
     if line.on("prefix") and line.on("from-key"):
         raise bad_arguments(PREFIX_OR_FROM)
     consistency = line.text("consistency")
@@ -158,7 +160,7 @@ get = Command(
     _get,
     usage="<key> [range_end] [flags]",
     text="""
-    Get a key, or all keys from <key> up to but without [range_end], in byte order.
+    Get a key, or all keys from <key> up to but not including [range_end], in byte order.
 
     Prints the key and the value, each on its own line. If there is no such key it prints nothing, and the exit status
     is still 0.

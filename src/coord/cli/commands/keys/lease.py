@@ -34,7 +34,7 @@ shortest TTL."""
 
 def _lease_of(line: Parsed, usage: str) -> LeaseId:
     if len(line.words) != 1:
-        raise bad_arguments(usage, "ids of leases are those that 'coord lease list' prints")
+        raise bad_arguments(usage, "'coord lease list' prints the lease ids")
     try:
         return LeaseId(plain_int(line.words[0], 16))
     except ValueError as error:
@@ -58,7 +58,9 @@ def _grant(line: Parsed, settings: Settings) -> None:
 
 def _revoke_all(line: Parsed, settings: Settings) -> None:
     if line.words or not (user := line.text("of-user")):
-        raise bad_arguments("--of-user takes the name of a user, and no lease id", "coord lease revoke --of-user shop")
+        raise bad_arguments(
+            "--of-user needs a user name, and cannot be combined with a lease id", "coord lease revoke --of-user shop"
+        )
     printer = settings.printer("report")
     revoked = 0
     with settings.client() as client, cluster_errors(template="failed to revoke lease ({})"):
@@ -75,7 +77,10 @@ def _revoke_all(line: Parsed, settings: Settings) -> None:
             found = client.user_leases(user)
     words = [f"Leases of user {user} revoked: {revoked}."]
     if found.count:
-        words.append(f"It has got {found.count} more meanwhile: stop its programs, or see 'coord user limit'.")
+        words.append(
+            f"The user still has {found.count} leases, because new ones were granted meanwhile: stop its programs, or "
+            "limit its leases with 'coord user limit'."
+        )
     show(printer.report(Report("leases", (), (), {"revoked": revoked, "left": found.count}, words)))
 
 
@@ -120,7 +125,10 @@ def _list(line: Parsed, settings: Settings) -> None:
             except ApiError:
                 raise refusal from None
             response = LeaseLeasesResponse(own.header, list(map(LeaseId, own.leases)))
-            show_message(f"others have leases that you may not see: these are {len(own.leases)} of your {own.count}")
+            show_message(
+                f"you do not have permission to list all leases, so only your own are shown ({len(own.leases)} of "
+                f"{own.count})"
+            )
     show(printer.leases(response))
 
 
@@ -161,7 +169,8 @@ def _renew_until_gone(client: BlockingClient, lease: LeaseId, printer: Printer) 
 
 lease = Group(
     "lease",
-    text="Grant, renew, list and revoke leases. When a lease ends, the keys attached to it are deleted.",
+    text="Grant, renew, list and revoke leases. When a lease expires or is revoked, the keys attached to it are "
+    "deleted.",
     commands=(
         Command(
             "grant",
@@ -170,8 +179,8 @@ lease = Group(
             text="""
             Grant a lease that expires after <ttl> seconds without a renewal.
 
-            Prints the id of the lease, for 'coord put --lease' and the other lease commands. A node may make a short
-            TTL longer.
+            Prints the id of the lease, for 'coord put --lease' and the other lease commands. The node raises a TTL that
+            is below its minimum.
             """,
             examples="""
             coord lease grant 60
@@ -187,7 +196,15 @@ lease = Group(
             coord lease revoke 694d71ddacfda227
             coord lease revoke --of-user shop
             """,
-            flags=(Flag("of-user", "Revoke all leases of this user, even of a deleted one.", "", text_value, "NAME"),),
+            flags=(
+                Flag(
+                    "of-user",
+                    "Revoke all leases of this user, even if the user has been deleted.",
+                    "",
+                    text_value,
+                    "NAME",
+                ),
+            ),
         ),
         Command(
             "timetolive",
@@ -200,7 +217,7 @@ lease = Group(
             """,
             flags=(
                 Flag("keys", "Show the keys attached to the lease."),
-                Flag("holder", "Show who asked for the lease. On a terminal, it is always shown."),
+                Flag("holder", "Show the client that requested the lease. On a terminal, it is always shown."),
             ),
         ),
         Command("list", _list, usage="", text="List all leases.", examples="coord lease list"),
@@ -208,12 +225,12 @@ lease = Group(
             "keep-alive",
             _keep_alive,
             usage="<leaseID> [flags]",
-            text="Renew a lease again and again, until it ends or you press Ctrl-C.",
+            text="Keep renewing a lease until it expires, it is revoked, or you press Ctrl-C.",
             examples="""
             coord lease keep-alive 694d71ddacfda227
             coord lease keep-alive 694d71ddacfda227 --once
             """,
-            flags=(Flag("once", "Renew it once and exit."),),
+            flags=(Flag("once", "Renew the lease once, and exit."),),
         ),
     ),
 )

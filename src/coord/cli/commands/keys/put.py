@@ -46,12 +46,12 @@ def parse_put(line: Parsed, *, may_read_stdin: bool) -> PutArguments:
     ignore_lease = line.on("ignore-lease")
     if ignore_value and len(words) > 1:
         raise bad_arguments("put command needs only 1 argument when 'ignore-value' is set")
-    refuse_extra_arguments(line, 2, "a value of several words stands in quotes")
+    refuse_extra_arguments(line, 2, "put quotes around a value that contains spaces")
     value = b""
     if not ignore_value:
         value = words[1] if len(words) > 1 else read_value() if may_read_stdin else b""
         if len(words) == 1 and not value:
-            raise bad_arguments(usage, "an empty value is written '': coord put <key> ''")
+            raise bad_arguments(usage, "to put an empty value, pass '': coord put <key> ''")
     try:
         lease = plain_int(line.text("lease"), 16)
     except ValueError as error:

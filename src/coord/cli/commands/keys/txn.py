@@ -51,8 +51,13 @@ _RELATIONS: Final = {
     ">": CompareResult.GREATER,
     "<": CompareResult.LESS,
 }
-_COMPARE_HINT: Final = 'a compare reads: mod("key") > "0"; fields: create, mod, version, value, lease; = != > <'
-_OPERATION_HINT: Final = "an operation reads: put <key> <value>, get <key> or del <key>, each with its flags"
+_COMPARE_HINT: Final = (
+    'write a compare as: mod("key") > "0"; the fields are create, mod, version, value and lease; the operators '
+    "are = != > <"
+)
+_OPERATION_HINT: Final = (
+    "an operation must be put <key> <value>, get <key> or del <key>, optionally with that command's flags"
+)
 
 
 def split_words(line: str) -> list[str]:
@@ -67,10 +72,13 @@ def split_words(line: str) -> list[str]:
         broken = match[2]
         if broken:
             raise _bad_input(
-                f"the quotes do not enclose a whole word: {word}", "close them, and leave a blank after them"
+                f"a quote is not closed, or is closed in the middle of a word: {word}",
+                "close the quote, and put a space between it and the next word",
             )
         if len(words) == _WORDS_MAX:
-            raise _bad_input(f"a line has more than {_WORDS_MAX} words", "a value of several words stands in quotes")
+            raise _bad_input(
+                f"a line has more than {_WORDS_MAX} words", "put quotes around a value that contains spaces"
+            )
         if word[0] == '"':
             try:
                 words.append(os.fsdecode(unquote(word)))
@@ -85,7 +93,7 @@ def parse_words(words: list[str], flags: Sequence[Flag]) -> Parsed:
     """Parse the words of one input line with `flags`, and warn about ignored flags. Raises `CommandError`."""
     parsed = parse(words, flags)
     if "help" in parsed.given:
-        raise CommandError("a line takes no -h or --help")
+        raise CommandError("-h and --help cannot be used in a line of input")
     report_ignored(parsed.ignored)
     return parsed
 
@@ -97,7 +105,7 @@ def parse_compare(line: str) -> Compare:
         raise _bad_input(f"malformed comparison: {line}", _COMPARE_HINT)
     key, relation, operand, rest = _compare_parts(text)
     if rest:  # S42: reject trailing text instead of silently ignoring it
-        raise _bad_input(f"the line goes on after its comparison: {rest}", "each compare has a line of its own")
+        raise _bad_input(f"unexpected text after the comparison: {rest}", "put each compare on its own line")
     if rest is None:
         got = f"{name}({quote(key[:SHOWN_MAX])}) {relation} {quote(operand)}"
         raise _bad_input(f"malformed comparison: {line}; got {got}", _COMPARE_HINT)
@@ -111,7 +119,10 @@ def parse_compare(line: str) -> Compare:
         try:
             value = plain_int(os.fsdecode(operand), 16 if target is CompareTarget.LEASE else 10)
         except ValueError:
-            raise _bad_input(f"invalid txn compare request: {line}", "here a number is compared") from None
+            raise _bad_input(
+                f"invalid txn compare request: {line}",
+                "this field must be compared with a number (in hexadecimal for lease)",
+            ) from None
     return Compare(target, _RELATIONS[relation], key, value)
 
 
@@ -180,11 +191,16 @@ def _check_end(source: Lines) -> None:
     has_more = source.has_more()
     if has_more:
         raise _bad_input(
-            f"the transaction ends in line {source.number}, and more follows: nothing was sent",
+            f"unexpected input after the end of the transaction in line {source.number}: nothing was sent",
             "'coord txn' runs one transaction, and each of its three parts ends at the first empty line",
         )
     if has_more is None:
-        report_ignored([f"standard input is still open: what follows line {source.number} is ignored"])
+        report_ignored(
+            [
+                f"standard input is still open, but the transaction ended in line {source.number}: any further input "
+                "is ignored"
+            ]
+        )
 
 
 def read_transaction(prompt: Callable[[bytes], None]) -> tuple[list[Compare], list[Operation], list[Operation]]:
@@ -217,9 +233,9 @@ txn = Command(
     text="""
     Run a transaction: compare, then put, get and delete, all at one revision.
 
-    Standard input has three parts, each followed by an empty line: compares, operations to run if all of them hold,
-    and operations to run otherwise. Each has a line of its own, and nothing may follow the third part. Prints SUCCESS
-    or FAILURE for the part that ran, then the answer to each operation after an empty line.
+    Standard input has three parts, each followed by an empty line: compares, operations to run if all of them hold, and
+    operations to run otherwise. Each compare or operation is on its own line, and nothing may follow the third part.
+    Prints SUCCESS or FAILURE for the part that ran, then the answer to each operation after an empty line.
 
       compare     create("key") = "0"
                   mod("key") > "5"
@@ -234,5 +250,5 @@ txn = Command(
     coord txn -i                             # asks for each part
     printf 'create("job/1") = "0"\\n\\nput job/1 mine\\n\\nget job/1\\n\\n' | coord txn
     """,
-    flags=(Flag("interactive", "Ask for each part.", short="i"),),
+    flags=(Flag("interactive", "Prompt for each of the three parts of the transaction.", short="i"),),
 )

@@ -34,7 +34,7 @@ FLAGS: Final = (
     Flag("prefix", "Watch all keys that begin with <key>; an empty <key> means every key."),
     Flag("rev", "Start with the changes of this revision; 0 is now.", 0, int_value, "REVISION"),
     Flag("prev-kv", "Also print the previous key and value."),
-    Flag("progress-notify", "Print a line from time to time while nothing changes."),
+    Flag("progress-notify", "Periodically print a progress notification while nothing changes."),
 )
 _KEY_VARIABLE: Final = "COORD_WATCH_KEY"
 _END_VARIABLE: Final = "COORD_WATCH_RANGE_END"
@@ -81,7 +81,7 @@ def parse_watch(line: Parsed, environ: Mapping[str, str]) -> WatchArguments:
     if not words:
         raise bad_arguments(_BAD_NUMBER, "coord watch <key> [range_end]")
     refuse_extra_arguments(
-        evolve(line, words=tuple(words)), 2, "a command stands behind --, and each key is a watch of its own"
+        evolve(line, words=tuple(words)), 2, "put -- before a command to run, and start a separate watch for each key"
     )
     if len(words) == 2 and line.on("prefix"):
         raise bad_arguments("`range_end` and `--prefix` are mutually exclusive")
@@ -210,9 +210,11 @@ class _WatchPrinter:
 def _watch(line: Parsed, settings: Settings) -> None:
     printer = settings.printer("watch")
     if line.on("interactive"):
-        refuse_extra_arguments(line, 0, "with -i, each watch is a line of standard input")
+        refuse_extra_arguments(line, 0, "with -i, enter each watch as a line on standard input")
         report_ignored(
-            f"--{flag.name} is ignored with -i: add it to a line" for flag in FLAGS if flag.name in line.given
+            f"--{flag.name} is ignored with -i: add it to each 'watch' line of the input instead"
+            for flag in FLAGS
+            if flag.name in line.given
         )
         with settings.client(is_lasting=True) as client:
             _InteractiveWatches(client, printer).run()
@@ -286,10 +288,10 @@ watch = Command(
     _watch,
     usage="<key> [range_end] [flags] [-- command [arguments]]",
     text="""
-    Print changes of a key, or of all keys from <key> up to but without [range_end], as they happen.
+    Print changes of a key, or of all keys from <key> up to but not including [range_end], as they happen.
 
-    Prints PUT or DELETE, the key and the value, each on its own line. After a lost connection the watch goes on
-    without a gap.
+    Prints PUT or DELETE, the key and the value, each on its own line. After a lost connection the watch resumes without
+    missing a change.
 
     A command after '--' runs for every change. It finds the change in COORD_WATCH_REVISION, COORD_WATCH_EVENT_TYPE,
     COORD_WATCH_KEY and COORD_WATCH_VALUE; all but the revision are quoted. It may run 'coord watch' itself.

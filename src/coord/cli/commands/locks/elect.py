@@ -90,10 +90,11 @@ elect = Command(
     Take part in an election: wait to be elected, print the key and the proposal, and lead until Ctrl-C.
 
     With -l print the current leader instead, and then each new one. Candidates are elected in the order in which they
-    came. Listeners see the proposal, for example an address. The exit status is 0 after Ctrl-C or SIGTERM, and 1 if
+    joined. Listeners see the proposal, for example an address. The exit status is 0 after Ctrl-C or SIGTERM, and 1 if
     the leadership is lost.
 
-    With a command after the proposal and --, print nothing, and lead while it runs. It runs as under 'coord lock'.
+    With a command after the proposal and --, print nothing, and lead while that command runs. As with 'coord lock', the
+    command is terminated if the leadership is lost.
     """,
     examples="""
     coord elect db/primary 10.0.0.5:5432

@@ -60,7 +60,7 @@ def _conflict_status(line: Parsed) -> int | None:
     if "conflict-exit-code" not in line.given:
         return None
     if not 0 <= (status := line.number("conflict-exit-code")) <= 255:
-        raise bad_arguments("--conflict-exit-code takes a number from 0 to 255")
+        raise bad_arguments("--conflict-exit-code must be a number from 0 to 255")
     if "wait" not in line.given:
         report_ignored(["--conflict-exit-code has no effect without --wait"])
     return status
@@ -82,13 +82,13 @@ lock = Command(
     Hold the lock <name> while a command runs. Without a command, print the key of the lock and hold it until Ctrl-C.
 
     The command finds the key in COORD_LOCK_KEY and the fencing token in COORD_LOCK_REV. Every new holder has a higher
-    token, so that a resource can reject writes with an older one. The exit status is that of the command, or 128 + n
-    if signal n ended it. The command has the terminal of 'coord lock', and gets its signals.
+    token, so that a resource can reject writes with an older one. The exit status is that of the command, or 128 + n if
+    signal n ended it. The command shares the terminal of 'coord lock', which forwards signals to it.
 
     When the lock is lost, the command and all its descendants get SIGTERM, and SIGKILL before the lease expires. On
-    macOS only its process group does. A guardian process does the same if 'coord lock' is killed, or stopped for
-    longer than the TTL. When the command ends, its output filters may finish. Other processes that it leaves are
-    terminated after 3 s, except daemons. A warning names them. Then the lock is released.
+    macOS only its process group does. A guardian process does the same if 'coord lock' is killed, or stopped for longer
+    than the TTL. When the command exits, processes that filter its output are allowed to finish. Other processes that
+    it leaves behind, except daemons, are terminated after 3 s and listed in a warning. Then the lock is released.
     """,
     examples="""
     coord lock jobs/nightly -- ./nightly.sh      # one host at a time
@@ -97,7 +97,7 @@ lock = Command(
     """,
     flags=(
         TTL,
-        Flag("stdin", "Pass standard input to the command, even if it is no terminal."),
+        Flag("stdin", "Pass standard input to the command, even if it is not a terminal."),
         Flag(
             "wait",
             "How long to wait for the cluster and the lock. 0 tries once; without this flag there is no limit.",
@@ -107,7 +107,8 @@ lock = Command(
         ),
         Flag(
             "conflict-exit-code",
-            "Exit silently with this status if somebody else has the lock after --wait. An outage still gives 1.",
+            "Exit silently with this status if another client still holds the lock when --wait expires. If the "
+            "cluster is unavailable, the status is still 1.",
             "",
             int_value,
             "N",

@@ -31,10 +31,14 @@ def _locks(line: Parsed, settings: Settings) -> None:
     settings.printer("report")
     is_break = list(line.words[:1]) == ["break"]
     if len(line.words) != 2 if is_break else len(line.words) > 1:
-        raise bad_arguments("locks takes one prefix, or break and one name", "coord locks break jobs/nightly")
+        raise bad_arguments(
+            "locks accepts at most one prefix, or 'break' followed by one lock name", "coord locks break jobs/nightly"
+        )
     if wrong := [flag for flag in (("watch",) if is_break else ("yes", "lease")) if flag in line.given]:
         use = "coord locks [PREFIX]" if is_break else "coord locks break NAME"
-        raise bad_arguments(f"--{wrong[0]} does not fit here", f"it belongs to '{use}'")
+        raise bad_arguments(
+            f"--{wrong[0]} cannot be used with this form of 'coord locks'", f"it works only with '{use}'"
+        )
     name = os.fsencode(line.words[-1]) if line.words else b""
     with settings.client(exactly_once=is_break) as client:
         if is_break:
@@ -48,7 +52,7 @@ def _locks(line: Parsed, settings: Settings) -> None:
 def _listing(response: LocksResponse, prefix: bytes, settings: Settings, *, is_update: bool = False) -> bytes:
     if settings.format == "jsonl" and not is_update:
         if response.more:
-            show_message("there are more locks: give a longer prefix")
+            show_message("not all locks are shown: use a longer prefix to narrow the list")
         return b"".join(document(lock_object(lock)) for lock in response.locks)
     if settings.is_json:
         return document({"locks": [lock_object(lock) for lock in response.locks], "more": response.more})
@@ -70,7 +74,7 @@ def _follow(client: BlockingClient, prefix: bytes, settings: Settings) -> None:
                         raise
                     if not is_stale:
                         why = error if isinstance(error, ResourceExhausted) else "the cluster does not answer"
-                        show_message(f"{why}: these are the last known locks")
+                        show_message(f"{why}: the last list of locks may be out of date")
                     is_stale = True
                 else:
                     state = [
@@ -98,18 +102,19 @@ def _break(client: BlockingClient, name: bytes, line: Parsed, settings: Settings
         others.append(f"{len(keys) - _KEYS_SHOWN} more keys")
     role = "held or awaited" if holder.may_hold else "held"
     plan = [
-        f"{as_text(name)} is {role} by {holder_text(holder.lease)}, with fence {holder.fence}.",
-        f"Breaking it ends that session (lease {lease:016x})" + (", and with it:" if others else ", and nothing else."),
+        f"{as_text(name)} is {role} by {holder_text(holder.lease)}, with fencing token {holder.fence}.",
+        f"Breaking the lock revokes that client's session (lease {lease:016x})"
+        + (", which also removes:" if others else ", which holds nothing else."),
         *(f"  {one}" for one in others),
     ]
     _show_plan(plan, is_for_program=settings.is_json)
-    confirm(line, "End the session?", takes_pipe=True)  # earlier releases accepted a piped answer
+    confirm(line, "Revoke the session?", takes_pipe=True)  # earlier releases accepted a piped answer
     try:
         client.break_lock(holder)
     except FenceLost:
         hint = "run the command again to see who holds it now"
         raise CommandError(
-            "that session has lost or released the lock meanwhile: nothing was ended", hint=hint
+            "nothing was revoked: that session has lost or released the lock in the meantime", hint=hint
         ) from None
     done: dict[str, Any] = {"name": as_text(name), "broken": as_object(holder), "also_ended": others}
     show(document(done) if settings.is_json else b"The session has ended.\n")
@@ -119,7 +124,7 @@ def _chosen_holder(client: BlockingClient, name: bytes, lease: str) -> LockReque
     try:
         chosen = plain_int(lease, 16) if lease else 0
     except ValueError:
-        raise bad_arguments("--lease takes the id of a lease in hex", "'coord locks' prints the ids") from None
+        raise bad_arguments("--lease must be a lease id in hexadecimal", "'coord locks' prints the ids") from None
     locks = [lock for lock in client.locks(name, lease=chosen).locks if lock.name == name]
     holders = [one for lock in locks for one in lock.holders if chosen in (0, one.lease.id)]
     holders += [one for lock in locks for one in lock.waiters if one.may_hold and one.lease.id == chosen]
@@ -127,12 +132,12 @@ def _chosen_holder(client: BlockingClient, name: bytes, lease: str) -> LockReque
         if not chosen and not lock.holders:
             first = lock.waiters[0]
             hint = (
-                "the older key may be another lock that is held, or a program's data: "
-                "'coord explain --key KEY' says whose it is. Rename this lock, or ask that owner to give the key up"
+                "the older key may be another lock that is held, or a program's data: 'coord explain --key KEY' "
+                "shows who owns it. Rename this lock, or ask that owner to release the key"
             )
             if first.may_hold:
-                hint = f"to end the session of {holder_text(first.lease)} anyway, add --lease={first.lease.id:016x}"
-            raise CommandError(f"nothing was ended. {why_no_holder(lock)}", hint=hint)
+                hint = f"to revoke the session of {holder_text(first.lease)} anyway, add --lease={first.lease.id:016x}"
+            raise CommandError(f"no session was revoked. {why_no_holder(lock)}", hint=hint)
     if not holders:
         who = f"lease {chosen:016x} does not hold" if chosen else "nobody holds"
         raise CommandError(f"{who} the lock {as_text(name)}", hint="'coord locks' lists the locks that you may see")
@@ -157,12 +162,12 @@ locks = Command(
     text="""
     List locks, semaphores and elections: who holds each, since when, and who waits, in order.
 
-    Those of etcd's clients are listed too, if they are stored as Go's client stores them. With --watch it looks twice
-    a second, and prints the list again when it has changed.
+    Locks of etcd clients are listed too, if they are stored in the format of etcd's Go client. With --watch it checks
+    twice a second, and prints the list again when it has changed.
 
-    'coord locks break <name>' ends the session of the holder. It first says what else ends with that session, and
-    asks. If the lock changes hands meanwhile, nothing is ended. If its state is unknown,
-    --lease must name the session.
+    'coord locks break <name>' revokes the session of the lock's holder. It first shows what else that session holds,
+    and asks for confirmation. If the lock changes hands meanwhile, nothing is revoked. If the lock's state is listed as
+    unknown, specify the session with --lease.
     """,
     examples="""
     coord locks
@@ -171,8 +176,14 @@ locks = Command(
     coord locks break jobs/nightly
     """,
     flags=(
-        Flag("watch", "Go on, and print the list again after each change."),
-        Flag("yes", "With break: do not ask."),
-        Flag("lease", "With break: the holder's lease, if several hold the lock.", "", text_value, "ID"),
+        Flag("watch", "Keep running, and print the list again after each change."),
+        Flag("yes", "With break: do not ask for confirmation."),
+        Flag(
+            "lease",
+            "With break: the lease of the session to revoke, if several sessions hold the lock.",
+            "",
+            text_value,
+            "ID",
+        ),
     ),
 )

@@ -39,14 +39,14 @@ class _Stopped(CommandError):
 
     def __init__(self, number: int) -> None:
         self.signal_name = signal.Signals(number).name
-        super().__init__(f"the command got {self.signal_name}, so its run is no success", status=128 + number)
+        super().__init__(f"the command received {self.signal_name}, so this run counts as failed", status=128 + number)
 
 
 def _once(line: Parsed, settings: Settings) -> None:
     if len(line.words) < 2 or line.after_dashes not in (None, len(line.words) - 1):
-        raise bad_arguments("once takes one name and a command", f"coord once {_USAGE}")
+        raise bad_arguments("once needs one job name, followed by -- and the command to run", f"coord once {_USAGE}")
     if sum(flag in line.given for flag in ("cron", "every", "id")) != 1:
-        raise bad_arguments("once takes exactly one of --cron, --every and --id", f"coord once {_USAGE}")
+        raise bad_arguments("once needs exactly one of --cron, --every and --id", f"coord once {_USAGE}")
     name, *command = line.words
     every = line.given.get("every")
     cron = line.given.get("cron")
@@ -55,8 +55,9 @@ def _once(line: Parsed, settings: Settings) -> None:
         job = job_of(name, every, line.given.get("id"), line.on("at-most-once"), time.time, cron, timezone)
     if isinstance(job.schedule, Every) and not job.schedule.can_match_cron:
         show_message(
-            f"Warning: no line of a crontab fires evenly with --every {every}. If two firings fall into one period, "
-            "the second is skipped: give the line's own schedule with --cron."
+            f"Warning: no crontab schedule lines up with the periods of --every {every}. If cron starts this command "
+            "twice in one period, the second run is skipped: pass the crontab line's own schedule with --cron "
+            "instead."
         )
     ttl_s = ttl_of(line)
     wait_s = line.seconds("wait") if "wait" in line.given else job.default_wait_s
@@ -123,18 +124,19 @@ once = Command(
     _once,
     usage=_USAGE,
     text="""
-    Run a command on one host of many, once for each period or id.
+    Run a command on only one of several hosts, once per period or id.
 
-    The other callers wait for its success, and then exit with 0. So do those that come later. If the command fails, its
-    caller exits with its status. Then the next caller runs it, and also if the host dies. A crash between the
-    command and its record repeats the command. A command that coord has passed a signal to stop has failed, whatever
-    its status. A period or id that the job may have forgotten is refused with status 1.
+    The other callers wait until the command has succeeded, and then exit with 0, as do later callers. If the command
+    fails, its caller exits with its status. The next caller then runs the command, as it does if the running host dies.
+    After a crash between the command's exit and the recording of its success, the command runs again. If coord forwards
+    a stop signal to the command, the run counts as failed, whatever its exit status. A period or id whose record the
+    job may no longer have is refused with status 1.
 
-    The job stores its time zone and its schedule. A changed schedule begins at its next firing. A call that is skipped
-    for that reason, or because it fits no firing, says so and exits with 0.
+    The job stores its time zone and its schedule. A changed schedule takes effect at its next scheduled time. A call
+    that is skipped for that reason, or because it matches no scheduled time, prints a message and exits with 0.
 
-    Runs of one name never overlap. The command runs as under 'coord lock', with the fencing token in COORD_LOCK_REV.
-    COORD_ONCE_ID has the id or the start of the period. 'coord runs' shows the last runs.
+    Runs of the same job never overlap. The command is supervised as with 'coord lock', with the fencing token in
+    COORD_LOCK_REV. COORD_ONCE_ID has the id or the start of the period. 'coord runs' shows the last runs.
     """,
     examples="""
     coord once report --every 1h -- ./report.sh     # in the crontab of every host
@@ -142,16 +144,39 @@ once = Command(
     coord once migrate --id v42 -- ./migrate.sh     # in the start script of every replica
     """,
     flags=(
-        Flag("cron", "Once for each firing of this schedule.", "", text_value, "EXPRESSION"),
-        Flag("every", "Once in each such period of this host's clock: 15m, 1h, 1d.", "", text_value, "PERIOD"),
-        Flag("timezone", "The schedule's zone; by default the job's, or at first this host's.", "", text_value, "ZONE"),
-        Flag("id", "Once for this id.", "", text_value, "ID"),
-        Flag("at-most-once", "Never repeat a run that began. Exit with 1 if it has not succeeded."),
-        Flag("time-limit", "End a command that runs longer, and exit with 124.", "", duration_value, "DURATION"),
+        Flag("cron", "Run once for each time that this cron expression schedules.", "", text_value, "EXPRESSION"),
+        Flag(
+            "every",
+            "Run once in each period of this length, such as 15m, 1h or 1d, by this host's clock.",
+            "",
+            text_value,
+            "PERIOD",
+        ),
+        Flag(
+            "timezone",
+            "Time zone of the schedule. The default is the zone that the job has stored, or this host's for a new job.",
+            "",
+            text_value,
+            "ZONE",
+        ),
+        Flag("id", "Run only once for this id, such as the version of a migration.", "", text_value, "ID"),
+        Flag(
+            "at-most-once",
+            "Never repeat a run that has started, even if it failed. Later callers exit with 1 if it has not "
+            "succeeded.",
+        ),
+        Flag(
+            "time-limit",
+            "Terminate the command if it runs longer than this, and exit with status 124.",
+            "",
+            duration_value,
+            "DURATION",
+        ),
         TTL,
         Flag(
             "wait",
-            "How long to wait for the cluster and other runs; by default ten periods, or a day with --id.",
+            "How long to wait for the cluster and for other runs of the job. The default is ten periods, or one day "
+            "with --id.",
             "",
             duration_value,
             "DURATION",

@@ -42,12 +42,12 @@ def _put(line: Parsed, settings: Settings) -> None:
     if line.on("all") or (line.words[1:] and all(is_id(os.fsencode(word)) for word in line.words[1:])):
         _put_back_as_in_0_5(line, settings)
         return
-    refuse_extra_arguments(line, 2, "an item of several words stands in quotes")
+    refuse_extra_arguments(line, 2, "put quotes around an item that contains spaces")
     printer = settings.printer("report")
     if len(line.words) == 2:
         value = os.fsencode(line.words[1])
     elif not (value := read_value()):
-        raise bad_arguments("standard input is empty", "an empty item is written '': coord queue put <queue> ''")
+        raise bad_arguments("standard input is empty", "to put an empty item, pass '': coord queue put <queue> ''")
     with settings.client(exactly_once=True) as client:
         client.queue(name).put(value, delay=line.seconds("delay"))
     show(printer.report(Report("items", (), (), {"put": 1}, ["OK"])))
@@ -57,29 +57,32 @@ def _put_back_as_in_0_5(line: Parsed, settings: Settings) -> None:
     """Run `queue put` as `queue put-back`. In 0.5, `put` was an abbreviation of that, and scripts may rely on it."""
     try:
         if "delay" in line.given:
-            raise bad_arguments("put-back takes no --delay")
+            raise bad_arguments("--delay cannot be used with put-back")
         put_back(line, settings)
     except CommandError as failure:
         if not line.on("all") and failure.__cause__ is None:
-            failure.hint = "with ids, put is short for put-back: give a new item of that form by standard input"
+            failure.hint = (
+                "if the arguments look like item ids (16 hexadecimal digits), 'put' means 'put-back': to add a new "
+                "item of that form, pass it on standard input"
+            )
         raise
 
 
 def _work(line: Parsed, settings: Settings) -> None:
     usage = f"coord queue work {_WORK_USAGE}"
     if len(line.words) < 2 or line.after_dashes not in (None, len(line.words) - 1):
-        raise bad_arguments("work takes one queue and a command", usage)
+        raise bad_arguments("queue work needs one queue name, followed by -- and the command to run", usage)
     name = _name_in(line.words, usage)
     concurrency = line.number("concurrency")
     if not 1 <= concurrency <= _CONCURRENCY_MAX:
-        raise bad_arguments(f"--concurrency takes 1 to {_CONCURRENCY_MAX}, not {concurrency}")
+        raise bad_arguments(f"--concurrency must be between 1 and {_CONCURRENCY_MAX}, but is {concurrency}")
     try:
         delays_s = [duration_value(text) for text in line.texts("retry-delays")]
     except ValueError as error:
         raise bad_arguments(f"--retry-delays: {error}", "give durations such as 0s,30s,5m") from None
     limit_s = line.seconds("time-limit") if "time-limit" in line.given else None
     if limit_s is not None and limit_s <= 0:
-        raise bad_arguments("--time-limit takes more than 0s", "without this flag there is no limit")
+        raise bad_arguments("--time-limit must be longer than 0s", "without this flag there is no limit")
     check_executable(line.words[1:])
     # Print log records as one-line warnings. By default, the supervisor's log would show a traceback for every command
     # that exits with a non-zero status.
@@ -108,16 +111,16 @@ put = Command(
     text="""
     Put an item at the end of a queue.
 
-    With --all, or with ids of 16 hexadecimal digits as arguments, it is short for put-back. So give an item that may
-    have this form by standard input.
+    With --all, or with item ids (16 hexadecimal digits) as arguments, 'put' is short for 'put-back'. If a new item may
+    look like such an id, pass it on standard input.
     """,
     examples="""
     coord queue put images < 7.png
     coord queue put mail 'remind ann' --delay 1h
     """,
     flags=(
-        Flag("delay", "Let the item wait for this time.", 0.0, duration_value, "DURATION"),
-        Flag("all", "As for put-back."),
+        Flag("delay", "Make the item available to workers only after this delay.", 0.0, duration_value, "DURATION"),
+        Flag("all", "Requeue all items that were set aside, like 'coord queue put-back --all'."),
     ),
 )
 
@@ -128,11 +131,13 @@ work = Command(
     text="""
     Run a command for each item of a queue.
 
-    The item is the command's standard input. Status 0 removes the item. Any other end uses an attempt, and after the
-    last one the item is set aside. COORD_QUEUE_ATTEMPT has the number of the attempt. COORD_LOCK_KEY and
-    COORD_LOCK_REV have the fence, and the command is ended when its item is lost, as under 'coord lock'.
+    The item is the command's standard input. If the command exits with 0, the item is removed. Any other outcome counts
+    as a failed attempt. After its last attempt, the item is set aside until 'coord queue put-back' requeues it.
+    COORD_QUEUE_ATTEMPT has the number of the attempt. COORD_LOCK_KEY and COORD_LOCK_REV have the item's lock key and
+    fencing token. As with 'coord lock', the command is terminated if the worker loses that lock.
 
-    It outlasts outages, and runs until SIGTERM or Ctrl-C. Then commands may finish within the grace period.
+    The worker keeps running through cluster outages, until SIGTERM or Ctrl-C. Running commands then have the time in
+    --grace to finish.
     """,
     examples="""
     coord queue work mail -- sendmail -t
@@ -140,16 +145,29 @@ work = Command(
     """,
     flags=(
         Flag("concurrency", "How many commands may run at a time.", 1, int_value, "N"),
-        Flag("attempts", "How often an item is tried before it is set aside.", ATTEMPTS, int_value, "N"),
+        Flag("attempts", "How many times an item is tried before it is set aside as failed.", ATTEMPTS, int_value, "N"),
         Flag(
             "retry-delays",
-            "How long an item waits after each failure. The last one repeats.",
+            "How long to wait before retrying an item after its first failure, its second, and so on. The last delay "
+            "is used for all further retries.",
             tuple(f"{delay_s}s" for delay_s in RETRY_DELAYS_S),
             list_value,
             "DURATION,…",
         ),
-        Flag("time-limit", "End a command after this time. That uses an attempt.", 0.0, duration_value, "DURATION"),
-        Flag("grace", "How long commands may go on after SIGTERM or Ctrl-C.", GRACE_S, duration_value, "DURATION"),
+        Flag(
+            "time-limit",
+            "Terminate a command that runs longer than this. That counts as a failed attempt for its item.",
+            0.0,
+            duration_value,
+            "DURATION",
+        ),
+        Flag(
+            "grace",
+            "How long running commands may continue after SIGTERM or Ctrl-C, before they are terminated.",
+            GRACE_S,
+            duration_value,
+            "DURATION",
+        ),
         TTL,
     ),
 )

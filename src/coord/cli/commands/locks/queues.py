@@ -47,7 +47,7 @@ def _row(name: str, counts: QueueCounts) -> list[str]:
 
 def _set_aside(line: Parsed, settings: Settings) -> None:
     if len(line.words) != 1:
-        raise bad_arguments("set-aside takes the name of one queue", "coord queue set-aside mail")
+        raise bad_arguments("set-aside needs exactly one argument: the name of a queue", "coord queue set-aside mail")
     name = os.fsencode(line.words[0])
     output = Output(settings, "items")
     count = 0
@@ -59,23 +59,33 @@ def _set_aside(line: Parsed, settings: Settings) -> None:
                 output.row(f"{item.id}  {value_text(item.value)}  {why}", asdict(item))
             count = count + len(page)
             after = page[-1].id
-    output.end([] if count else [f"The queue {quote(name)} has set no item aside."], count=count)
+    output.end(
+        [] if count else [f"The queue {quote(name)} has no items that were set aside after failing."], count=count
+    )
 
 
 def put_back(line: Parsed, settings: Settings) -> None:
     """Run `coord queue put-back`."""
     if not line.words or (len(line.words) > 1) == line.on("all"):
-        raise bad_arguments("put-back takes a queue, and either ids or --all", "coord queue put-back mail --all")
+        raise bad_arguments(
+            "put-back needs a queue name, and either item ids or --all", "coord queue put-back mail --all"
+        )
     printer = settings.printer("report")
     name = os.fsencode(line.words[0])
     ids = set(line.words[1:])
     if wrong := [one for one in sorted(ids) if not is_id(os.fsencode(one))]:
-        raise bad_arguments(f"put-back takes ids of 16 hexadecimal digits, not {wrong[0]!r:.40}", _WHERE_IDS_ARE)
+        raise bad_arguments(
+            f"{wrong[0]!r:.40} is not a valid item id: it must be 16 hexadecimal digits", _WHERE_IDS_ARE
+        )
     with settings.client(exactly_once=True) as client:
         count = client.queue(name).put_back(sorted(ids) or None)
     show(printer.report(Report("items", (), (), {"put_back": count}, [f"Items that were put back: {count}"])))
     if count < len(ids):
-        raise CommandError(f"{len(ids) - count} of these items are not set aside in {quote(name)}", hint=_WHERE_IDS_ARE)
+        raise CommandError(
+            f"{len(ids) - count} of the given ids were not put back: the queue {quote(name)} has no set-aside items "
+            "with those ids",
+            hint=_WHERE_IDS_ARE,
+        )
 
 
 queues = Command(
@@ -85,15 +95,15 @@ queues = Command(
     text="""
     Count the items of a queue, or of each queue that you may read.
 
-    An item waits for a worker, is delayed until a later time, runs, or was set aside after its last attempt. OLDEST is
-    the age of the first item that waits.
+    An item is either waiting for a worker, delayed until a later time, running, or set aside because its last attempt
+    failed. OLDEST is the age of the first waiting item.
     """,
     examples="coord queues\ncoord queues mail -w json",
 )
 
 queue = Group(
     "queue",
-    text="Put items into a queue, work on them, and put failed ones back.",
+    text="Add items to a queue, process them, and requeue failed ones.",
     lazy={
         "put": ("coord.cli.commands.locks.queue_work:put", "Put an item at the end of a queue."),
         "work": ("coord.cli.commands.locks.queue_work:work", "Run a command for each item of a queue."),
@@ -104,16 +114,16 @@ queue = Group(
             "set-aside",
             _set_aside,
             usage="<queue>",
-            text="List the items that were set aside, with their id, value and last error.",
+            text="List the items that were set aside after failing all attempts, with their id, value and last error.",
             examples="coord queue set-aside mail",
         ),
         Command(
             "put-back",
             put_back,
             usage="<queue> (<id>... | --all)",
-            text="Put items that were set aside back into their queue. Their attempts start anew.",
+            text="Put items that were set aside back into their queue. Their count of attempts is reset.",
             examples="coord queue put-back mail --all",
-            flags=(Flag("all", "Take all items that were set aside."),),
+            flags=(Flag("all", "Put back all items that were set aside."),),
         ),
     ),
 )

@@ -63,8 +63,8 @@ runs = Command(
     text="""
     Show the last runs of a job of 'coord once', or the newest run of each job that you may read.
 
-    A run is "lost" if it lost its lock before it had recorded its end, for example because its host died. The next
-    run is "overdue" if no caller has begun it in time.
+    A run is "lost" if it lost its lock before it had recorded its result, for example because its host died. The next
+    run is "overdue" if no caller has started it on schedule.
     """,
     examples="coord runs\ncoord runs report -w json",
 )

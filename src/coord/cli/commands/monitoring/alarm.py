@@ -33,19 +33,19 @@ alarm = Group(
     List or disarm alarms. NOSPACE: the quota or the disk of a member is full. CORRUPT: members have different data.
     """,
     commands=(
-        Command("list", _list, usage="", text="List the alarms that are on.", examples="coord alarm list"),
+        Command("list", _list, usage="", text="List the active alarms.", examples="coord alarm list"),
         Command(
             "disarm",
             _disarm,
             usage="",
             text="""
-            Switch off all alarms, and print those that were on.
+            Disarm all alarms, and print those that were active.
 
-            NOSPACE comes back while there is no space. It also ends by itself, when the data shrinks below 90 % of
-            the quota or the disk has space again.
+            NOSPACE is raised again if there is still no space. It also clears automatically when the data shrinks below
+            90 % of the quota or the disk has space again.
 
-            CORRUPT comes back while members differ. First replace the member that it names.
-            If it names half of them or more, find out which is right before you replace any.
+            CORRUPT is raised again while the members' data differs, so first replace the member that it names. If it
+            names half of the members or more, find out which ones have the correct data before you replace any.
             """,
             examples="coord alarm disarm",
         ),

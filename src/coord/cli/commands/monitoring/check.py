@@ -112,7 +112,7 @@ def verdict(report: Report, rate: int) -> tuple[str, bool]:
 
 check = Group(
     "check",
-    text="Test whether a cluster can take a load.",
+    text="Test whether a cluster can sustain a write load.",
     commands=(
         Command(
             "perf",
@@ -139,7 +139,7 @@ check = Group(
                 Flag("load", "The load: s, m, l or xl.", "s", text_value, "LOAD"),
                 Flag(
                     "prefix",
-                    "Prefix of the keys to write. No other keys may have it.",
+                    "Prefix of the test's keys. No existing key may begin with it.",
                     "/coord-check-perf/",
                     text_value,
                     "PREFIX",

@@ -28,15 +28,23 @@ def _close(line: Parsed, settings: Settings) -> None:
     user = line.text("of-user")
     addresses = line.words[1:]
     if len(addresses) > 1 or "" in (*addresses, line.given.get("of-user")) or not (user or addresses):
-        raise bad_arguments("clients close takes one address, or --of-user", "'coord clients' lists both")
+        raise bad_arguments(
+            "clients close needs one client address, or a user name in --of-user",
+            "'coord clients' lists the address and user of each connection",
+        )
     printer = settings.printer("report")
     with settings.client() as client:
         response = client.close_clients(user=user, address="".join(addresses))
     if response.silent:
         missing = "; ".join(f"{name}: {reason}" for name, reason in response.silent.items())
-        raise CommandError(f"closed {response.closed}, but some members may still have such connections ({missing})")
+        raise CommandError(
+            f"closed {response.closed} connections, but members that did not answer may still have matching ones "
+            f"({missing})"
+        )
     if not response.closed:
-        raise CommandError("there is no such connection", hint="'coord clients' lists them")
+        raise CommandError(
+            "no client connection matches that address or user", hint="'coord clients' lists the connections"
+        )
     words = [f"Connections closed: {response.closed}. Clients can connect again while their login is valid."]
     show(printer.report(Report("clients", (), (), {"closed": response.closed}, words)))
 
@@ -47,21 +55,21 @@ def _clients(line: Parsed, settings: Settings) -> None:
         return
     refuse_extra_arguments(line)
     if "of-user" in line.given:
-        raise bad_arguments("--of-user belongs to 'coord clients close'")
+        raise bad_arguments("--of-user works only with 'coord clients close'")
     printer = settings.printer("report")
     column = line.text("sort").lower().removesuffix("/s")
     limit = line.number("limit")
     if column not in ORDERS:
-        raise bad_arguments(f"--sort takes one of {', '.join(ORDERS)}")
+        raise bad_arguments(f"--sort must be one of {', '.join(ORDERS)}")
     if not 1 <= limit <= LISTED_MAX:
-        raise bad_arguments(f"--limit takes a number from 1 to {LISTED_MAX}")
+        raise bad_arguments(f"--limit must be a number from 1 to {LISTED_MAX}")
     with settings.client() as client:
         response = client.connections(sort=column, limit=limit, reverse=line.on("reverse"))
     found = response.connections
     words = [] if found else ["No client is connected."]
     if response.count > len(found):
         words.append(f"These are the first {len(found):,} of {response.count:,} connections: see --limit and --sort.")
-    words += [f"The clients of {name} are missing: {reason}." for name, reason in response.silent.items()]
+    words += [f"The clients of member {name} are not listed: {reason}." for name, reason in response.silent.items()]
     clients = [
         {**one._asdict(), "requests_per_s": round(one.requests_per_s, 2), "bytes_per_s": round(one.bytes_per_s)}
         for one in found
@@ -75,13 +83,13 @@ clients = Command(
     _clients,
     usage="[flags] | close [address] [flags]",
     text="""
-    List the connections of all nodes, the busiest first.
+    List the client connections of all nodes, the busiest first.
 
-    Rates are those of the last 3 to 6 seconds. BEHIND is how many revisions the slowest watch lags, and what the
-    client has not read. This needs no quorum. A user without the role root sees only its own connections.
+    Rates are measured over the last 3 to 6 seconds. BEHIND is how many revisions the slowest watch lags, and how much
+    data the client has not read yet. This needs no quorum. A user without the role root sees only its own connections.
 
-    'coord clients close' closes the connections from a host, from host:port, or of a user. Their watches end, and their
-    leases stay. To keep a client out, change the password of its user first.
+    'coord clients close' closes the connections from a host, from host:port, or of a user. Their watches are canceled,
+    but their leases are kept. To keep a client out, change the password of its user first.
     """,
     examples="""
     coord clients
@@ -91,8 +99,8 @@ clients = Command(
     """,
     flags=(
         Flag("sort", f"Sort by this column: {', '.join(ORDERS)}.", "requests", text_value, "COLUMN"),
-        Flag("reverse", "Sort the other way round."),
+        Flag("reverse", "Reverse the sort order."),
         Flag("limit", "Show at most this many connections.", LISTED_MAX, int_value, "N"),
-        Flag("of-user", "With close: the connections of this user.", "", text_value, "NAME"),
+        Flag("of-user", "With close: close the connections of this user.", "", text_value, "NAME"),
     ),
 )

@@ -38,9 +38,9 @@ def _du(line: Parsed, settings: Settings) -> None:
     depth = line.number("depth")
     limit = line.number("limit")
     if depth < 1:
-        raise bad_arguments("--depth takes a number from 1 on")
+        raise bad_arguments("--depth must be at least 1")
     if not 1 <= limit <= LISTED_MAX:
-        raise bad_arguments(f"--limit takes a number from 1 to {LISTED_MAX}")
+        raise bad_arguments(f"--limit must be a number from 1 to {LISTED_MAX}")
     is_timeout_given = "command-timeout" in line.given or "COORD_COMMAND_TIMEOUT" in os.environ
     timeout = settings.command_timeout_s if is_timeout_given else None
     with settings.client() as client:
@@ -48,7 +48,11 @@ def _du(line: Parsed, settings: Settings) -> None:
         below = os.fsencode(client.namespace + prefix)
         quotas = [one for one in known_quotas(client) if one.prefix.startswith(below) or below.startswith(one.prefix)]
     rows = [_row(os.fsdecode(one.name) + ("*" if one.kind is UsageKind.GROUP else ""), one) for one in response.rows]
-    words = [f"The total includes {response.left_out:,} smaller rows: see --limit."] if response.left_out else []
+    words = (
+        [f"The total includes {response.left_out:,} smaller rows that are not shown: raise --limit to see more."]
+        if response.left_out
+        else []
+    )
     if rows:
         rows.append(_row("(total)", response.total))
     else:
@@ -64,18 +68,18 @@ du = Command(
     _du,
     usage="[PREFIX] [flags]",
     text="""
-    Show keys and bytes by prefix, the largest first.
+    Show the number of keys and bytes under each prefix, the largest first.
 
-    KEYS and BYTES are what lives. HISTORY is what a compaction would free. Keys without a further / are summed up by
-    the beginning of their names, as in user:* or job*. A user sees only the keys that it may read. Without
-    --command-timeout, this may take two minutes.
+    KEYS and BYTES count the current keys. HISTORY is what a compaction would free. Keys without a further / are grouped
+    by the beginning of their names, as in user:* or job*. A user sees only the keys that it may read. Without
+    --command-timeout, the command may take up to two minutes.
 
-    The quotas of these keys follow, the fullest first. A quota counts only keys and values, and BYTES also some 20
-    bytes of each key's revisions.
+    The quotas that cover these keys are listed next, the fullest first. A quota counts only keys and values, whereas
+    BYTES also includes about 20 bytes of revision data for each key.
     """,
     examples="coord du\ncoord du /registry/ --depth 2",
     flags=(
-        Flag("depth", "Go this many folders below the prefix.", 1, int_value, "N", short="d"),
+        Flag("depth", "Group keys by this many '/'-separated levels below the prefix.", 1, int_value, "N", short="d"),
         Flag("limit", "Show at most this many rows.", 30, int_value, "N"),
     ),
 )

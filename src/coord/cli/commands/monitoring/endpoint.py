@@ -36,7 +36,7 @@ def _endpoints(line: Parsed, settings: Settings) -> tuple[Sequence[str], Command
 
     That happens when `--cluster` cannot list the members because there is no login.
     """
-    refuse_extra_arguments(line, 0, "name the nodes with --endpoints")
+    refuse_extra_arguments(line, 0, "specify the nodes with --endpoints")
     if not line.on("cluster"):
         return [one for endpoint in settings.endpoints for one in _by_address(endpoint, settings)], None
     try:
@@ -93,7 +93,10 @@ def _members(client: BlockingClient, timeout_s: float) -> Sequence[Member]:
     try:
         return client.member_list(timeout=timeout_s).members
     except (ApiError, ClientError):
-        show_message("Warning: no quorum confirms the list of members: it is that of one node")
+        show_message(
+            "Warning: the member list could not be confirmed by a quorum, so one node's local list is used, which "
+            "may be out of date"
+        )
         return known
 
 
@@ -166,7 +169,12 @@ def _beside(health: Health, clusters: Iterable[int]) -> Health:
     rivals = sorted(f"{other:x}" for other in set(clusters) if is_related(health.cluster_id, other))
     if not rivals or not health.is_healthy:
         return health
-    return evolve(health, is_healthy=False, error=f"its cluster {health.cluster_id:x} runs beside {', '.join(rivals)}")
+    return evolve(
+        health,
+        is_healthy=False,
+        error=f"split brain after a restore or recovery: its cluster {health.cluster_id:x} is serving at the same time "
+        f"as cluster {', '.join(rivals)}",
+    )
 
 
 def _health(line: Parsed, settings: Settings) -> None:
@@ -184,7 +192,9 @@ def _health(line: Parsed, settings: Settings) -> None:
     if mixed := why_mixed(clusters):
         raise CommandError(mixed)
     if not all(health.is_healthy for health in healths):
-        raise CommandError("unhealthy cluster", hint="see what a node that is up says: coord endpoint status")
+        raise CommandError(
+            "unhealthy cluster", hint="to see the errors that the reachable nodes report, run: coord endpoint status"
+        )
     if incomplete:
         raise incomplete
 
@@ -202,7 +212,8 @@ endpoint = Group(
             Check that every endpoint answers a linearizable read.
 
             The exit status is 1 if one does not, if it cannot write its log, if an alarm is on, or if the endpoints
-            belong to different clusters. Without a login, the node's page /health answers.
+            belong to different clusters. If a login is required but not given, the result comes from the node's /health
+            page.
             """,
             examples="""
             coord endpoint health
@@ -216,9 +227,9 @@ endpoint = Group(
             text="""
             Show the status of every endpoint.
 
-            The fields of a line are: endpoint, ID, version, db size, is leader, is learner, raft term, raft index,
-            raft applied index, errors. No quorum is needed. Without a login, they come from the node's pages /metrics
-            and /health, and the exit status is 1.
+            The fields of a line are: endpoint, ID, version, db size, is leader, is learner, raft term, raft index, raft
+            applied index, errors. No quorum is needed. If a login is required but not given, the fields come from the
+            node's /metrics and /health pages, and the exit status is 1.
             """,
             examples="""
             coord endpoint status -w table

@@ -69,7 +69,7 @@ class _Report:
 
 def _explain(line: Parsed, settings: Settings) -> None:
     if settings.format != "simple" and not settings.is_json:
-        hint = "--write-out takes one of simple, json, jsonl here"
+        hint = "for this command, --write-out must be one of simple, json, jsonl"
         raise CommandError(f"{settings.format} not supported as output format", status=EXIT_FEATURE, hint=hint)
     times = _times(line)
     question = _question(line, settings.namespace)
@@ -128,7 +128,8 @@ def _question(line: Parsed, namespace: str) -> Question | None:
     asked = _asked(line)
     if len(asked) > 1:
         raise bad_arguments(
-            f"{' and '.join(f'--{about}' for about in asked)} are separate questions", "ask one at a time"
+            f"{' and '.join(f'--{about}' for about in asked)} cannot be used together",
+            "run the command once for each of them",
         )
     for about, name in asked.items():
         if not name:
@@ -169,7 +170,7 @@ def _logs_named(line: Parsed) -> list[str] | None:
     """Return the log files to read, or None if the events should be fetched from the running nodes."""
     if line.words:
         if "endpoints" in line.given:
-            show_message("Warning: --endpoints has no effect, because logs were named")
+            show_message("Warning: --endpoints is ignored, because log files were given")
         return list(line.words)
     return [STANDARD_INPUT] if "endpoints" not in line.given and _has_input() else None
 
@@ -186,7 +187,10 @@ def _has_input() -> bool:
     if not stat.S_ISFIFO(mode) and not stat.S_ISREG(mode):
         return False
     if not select.select([sys.stdin], [], [], _PIPE_WAIT_S)[0]:
-        show_message("Warning: standard input is silent, so the nodes are asked. 'coord explain -' waits for it")
+        show_message(
+            "Warning: no logs arrived on standard input, so the nodes are queried instead. To wait for the input, "
+            "run 'coord explain -'"
+        )
         return False
     return bool(cast(io.BufferedReader, sys.stdin.buffer).peek(1))
 
@@ -214,7 +218,9 @@ def _from_cluster(line: Parsed, settings: Settings, times: _Times, question: Que
         connect_sync = partial(coord.connect_sync, timeout=timeout_s, connect_timeout=settings.dial_timeout_s, **access)
         live = ask_store(asked.serving, connect_sync, subject, is_root=asked.own is None)
         if (found := live.found) is None:
-            asked.unseen.insert(0, f"Only the logs answer, because the history could not be read: {live.why_not}.")
+            asked.unseen.insert(
+                0, f"This report is based only on the logs, because the key history could not be read: {live.why_not}."
+            )
         else:
             words = Wording(subject, os.fsencode(settings.namespace), found)
             revisions = frozenset(end.revision for end in found.ends)
@@ -238,7 +244,7 @@ def _from_cluster(line: Parsed, settings: Settings, times: _Times, question: Que
 
 
 def _counts(reader: LineReader) -> list[str]:
-    counts = [(reader.cut, "cut"), (reader.foreign, "foreign")]
+    counts = [(reader.cut, "truncated"), (reader.foreign, "unrecognized")]
     skipped = " and ".join(f"{count} {kind} line{'s' if count != 1 else ''}" for count, kind in counts if count)
     read = f"Read {reader.events} event{'s' if reader.events != 1 else ''}."
     return [f"{read} Skipped {skipped}." if skipped else read]
@@ -250,7 +256,7 @@ def _nothing(line: Parsed, result: _Report, has_gaps: bool) -> str:
     if result.is_own:
         return "No incidents of yours were found."
     if result.history is not None:
-        return "No loss is known."
+        return "No loss of this lock, service or key was found."
     if not reader.events:
         return "There is nothing to explain: the input has no log event of coord. A node logs to standard error."
     if explainer.warnings:
@@ -259,7 +265,7 @@ def _nothing(line: Parsed, result: _Report, has_gaps: bool) -> str:
         f"--{one}" for one in _asked(line)
     ]:
         return f"No incidents match {' and '.join(narrowed)}."
-    return "No incidents in the lines that are there." if has_gaps or reader.cut else "No incidents."
+    return "No incidents were found, but the logs are incomplete." if has_gaps or reader.cut else "No incidents."
 
 
 def _show_json(form: str, result: _Report, unseen: list[str]) -> None:
@@ -281,25 +287,25 @@ explain = Command(
     _explain,
     usage="[flags] [FILE…]",
     text="""
-    Say what went wrong in a cluster and why, with the cost and the next step.
+    Explain what went wrong in a cluster and why, what the impact was, and what to do next.
 
-    The report begins with what the logs do not cover. Incidents follow. One line sums up what was done on
-    purpose, but deletes of ranges are shown in full. Another line names the warnings that healthy clusters log too.
+    The report begins with what the logs do not cover. Incidents follow. One line summarizes deliberate changes, but
+    range deletes are shown in full. Another line lists the warnings that healthy clusters log too.
 
-    Without a FILE, it asks all nodes for their recent events, and how they are now. That needs no quorum. Nodes
-    keep their recent events through restarts. A user without the role root learns only how its locks, instances and
-    keys were lost, and what quotas and limits did to it.
+    Without a FILE, it asks all nodes for their recent events, and their current state. That needs no quorum. Nodes keep
+    their recent events through restarts. A user without the role root learns only how its locks, instances and keys
+    were lost, and how quotas and limits affected it.
 
-    With --key, --lock or --service, it first asks the store who holds that name now, and how it was last given up or
-    lost. The logs then add the reason. Without a quorum, from files, and for the time before the last compaction,
-    only the logs answer.
+    With --key, --lock or --service, it first asks the store who holds that name now, and how it was last released or
+    lost. The logs then add the reason. Without a quorum, from files, and for the time before the last compaction, only
+    the logs are used.
 
     --key is another name for --prefix. But it still names the key of a TLS certificate if --cert is given too, or if
     it is a file with a private key.
 
     A FILE is a log, a directory of logs, or - for standard input. Logs may be compressed and in any order, and one may
-    be missing. Lines may have what journald, Docker or Kubernetes put around them. What systemd says about the end
-    of a node counts too. Other lines are counted and skipped.
+    be missing. Lines may be wrapped in the log formats of journald, Docker or Kubernetes. The messages of systemd about
+    a node's exit are used too. Other lines are counted and skipped.
     """,
     examples="""
     coord explain
@@ -311,12 +317,24 @@ explain = Command(
     journalctl -u coord | coord explain -
     """,
     flags=(
-        Flag("verbose", "Show each change and warning, and the evidence with a lane for each node.", short="v"),
+        Flag(
+            "verbose",
+            "Show each change and warning, and the log events behind each incident, with a column for each node.",
+            short="v",
+        ),
         Flag("since", f"Leave out incidents that ended before this time: {TIME_EXAMPLES}.", "", _time_value, "TIME"),
         Flag("until", "Leave out incidents that began after this time.", "", _time_value, "TIME"),
         Flag("lock", "Show who holds or has lost this lock, election, job or partition.", "", text_value, "NAME"),
-        Flag("service", "Show the instances of this service, and how it has lost some.", "", text_value, "NAME"),
-        Flag("prefix", "Show who last changed or deleted this key, or keys that begin so.", "", text_value, "KEY"),
+        Flag(
+            "service",
+            "Show the instances of this service, and how earlier instances were lost.",
+            "",
+            text_value,
+            "NAME",
+        ),
+        Flag(
+            "prefix", "Show who last changed or deleted this key, or the keys with this prefix.", "", text_value, "KEY"
+        ),
     ),
     reread=_with_key_as_question,
 )

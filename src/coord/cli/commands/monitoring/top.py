@@ -185,10 +185,11 @@ top = Command(
     _top,
     usage="[flags]",
     text="""
-    Show how the cluster is now: its members, the busiest clients, locks with waiters and the latest incidents.
+    Show the cluster's current state: its members, the busiest clients, locks with waiters and the latest incidents.
 
-    The screen is renewed each second, until you press q. All but the locks work without a quorum. Name all members in
-    --endpoints, so that it can go on when one dies. Into a pipe, or with '-w json', it prints once.
+    The screen is refreshed every second, until you press q. Everything except the locks works without a quorum. List
+    all members in --endpoints, so that the command keeps working when one fails. If the output is piped, or with '-w
+    json', it prints once and exits.
     """,
     examples="""
     coord top

@@ -42,11 +42,13 @@ _NO_KEYS: Final = "SIGTERM or Ctrl-C shuts all of them down."
 
 def _dev(line: Parsed, settings: Settings) -> None:
     if line.words and line.after_dashes != len(line.words):
-        raise bad_arguments(f"coord dev takes no arguments but flags of coord serve behind --, got {line.words[0]}")
+        raise bad_arguments(
+            f"unexpected argument {line.words[0]}: coord dev accepts only flags, and flags for coord serve after --"
+        )
     count = line.number("nodes")
     port = line.number("port")
     if not 1 <= count <= NODES_MAX:
-        raise bad_arguments(f"--nodes takes 1 to {NODES_MAX}, not {count}")
+        raise bad_arguments(f"--nodes must be between 1 and {NODES_MAX}, but is {count}")
     directory = Path(line.text("data-dir"))
     _check_ports(nodes_of(count, port, directory))
     try:
@@ -70,7 +72,10 @@ def _check_ports(nodes: Sequence[DevNode]) -> None:
     for node in nodes:
         for port in (node.client_port, node.relay_port, node.peer_port):
             if not 0 < port < 2**16:
-                raise bad_arguments(f"there is no port {port}: choose a lower --port")
+                raise bad_arguments(
+                    f"port {port} is out of range (1 to 65535): choose a --port that leaves room for the ports of all "
+                    "nodes"
+                )
             with socket.socket() as probe:
                 probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
                 try:
@@ -78,7 +83,8 @@ def _check_ports(nodes: Sequence[DevNode]) -> None:
                 except OSError as error:
                     raise CommandError(
                         f"cannot listen on {HOST}:{port}: {error.strerror}",
-                        hint="Does a coord dev run in another terminal? Or choose other ports with --port.",
+                        hint="Check whether 'coord dev' is already running in another terminal, or choose other "
+                        "ports with --port.",
                     ) from None
 
 
@@ -97,7 +103,7 @@ async def _run(nodes: Sequence[DevNode], board: Board, screen: Screen, extra_fla
                 await cluster.run(nursery)
                 await quitting.wait()
                 cluster.show_held()
-                screen.write_line("── shutting all nodes down; Ctrl-C kills them")
+                screen.write_line("── shutting all nodes down; press Ctrl-C to kill them at once")
                 with hurry:
                     await cluster.stop()
                 nursery.cancel_scope.cancel()
@@ -160,10 +166,10 @@ dev = Command(
     Run a cluster on this machine, in one terminal, to try coord.
 
     The terminal shows the merged logs of all nodes. Press keys to kill, pause, cut off and restart a node, and h for
-    help. Clients reach n1 at --port (7379), n2 at 17379 and n3 at 27379. The two ports after each of these are for
-    other members. Flags after '--' go to every node. Ctrl-C stops all nodes and keeps their data.
+    help. Clients reach n1 at --port (7379), n2 at 17379 and n3 at 27379. The two ports after each of these are used for
+    traffic between the members. Flags after '--' go to every node. Ctrl-C stops all nodes and keeps their data.
 
-    Until the cluster serves, a terminal shows only errors. The other lines of the start appear if a node ends, if you
+    Until the cluster serves, a terminal shows only errors. The other startup log lines appear if a node exits, if you
     press a key, or after 30 s. With flags after '--', or in a pipe, no line is held back.
     """,
     examples="""
@@ -176,7 +182,7 @@ dev = Command(
         Flag("nodes", f"How many nodes, 1 to {NODES_MAX}.", 3, int_value, "N"),
         Flag("port", "Port of n1 for clients.", 7379, int_value, "PORT"),
         Flag("data-dir", "Directory for the data of all nodes.", "./coord.dev", text_value, "DIR"),
-        Flag("tls", "Let clients speak TLS, with certificates made for this machine."),
+        Flag("tls", "Serve clients over TLS, with certificates generated for this machine."),
     ],
     has_global_flags=False,
 )

@@ -79,11 +79,12 @@ etcd = _GoCommand(
     text="""
     Run a node with the flags, the variables or the YAML file of etcd 3.4 to 3.7.
 
-    A link named etcd to the program coord does the same. Without flags it is a cluster of its own on localhost:2379,
-    with its data in ./default.etcd. Flags that mean nothing here are accepted, and one line of the log lists them.
-    Those that cannot be ignored safely are refused. A directory that 'etcdutl snapshot restore' has just made is
-    converted. For one that etcd has used, a message gives the commands that move its data. etcd's files never change.
-    A new directory keeps its data below member/, so that removing this folder wipes the member.
+    Running coord through a symlink named etcd does the same. Without flags it starts a single-member cluster on
+    localhost:2379, with its data in ./default.etcd. Flags that have no effect in coord are accepted, and one line of
+    the log lists them. Those that cannot be ignored safely are refused. A directory that 'etcdutl snapshot restore' has
+    just made is converted. For a directory that etcd has run on, an error message gives the commands that migrate its
+    data. etcd's files are never modified. A new directory keeps its data below member/, so that removing this folder
+    wipes the member.
 
     Settings that only coord has can be added as flags, or as variables such as COORD_BACKUP_DIR: see
     'coord serve --help'.
@@ -93,10 +94,10 @@ etcd = _GoCommand(
     coord etcd --config-file=/etc/etcd/etcd.yaml
     """,
     flags=(
-        Flag("config-file", "etcd's YAML file. Other flags and variables of etcd then do not count.", "", str, "FILE"),
+        Flag("config-file", "etcd's YAML file. Other flags and variables of etcd are then ignored.", "", str, "FILE"),
         Flag("name", "Name of this member.", "default", text_value, "TEXT"),
         Flag("data-dir", "Directory of the log and the store.", "NAME.etcd", text_value, "DIR"),
-        Flag("version", "Print the release of etcd that coord answers as, and its own."),
+        Flag("version", "Print the etcd version that coord reports to clients, and coord's own version."),
     ),
     has_global_flags=False,
     has_log=True,

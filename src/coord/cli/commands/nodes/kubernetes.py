@@ -33,7 +33,10 @@ def _release(line: Parsed) -> Release:
     refuse_extra_arguments(line)
     namespace, _, name = line.text("release").partition("/")
     if not namespace or not name:
-        raise bad_arguments("--release takes NAMESPACE/NAME", "the chart gives it: install that with 'helm install'")
+        raise bad_arguments(
+            "--release must have the form NAMESPACE/NAME",
+            "the Helm chart passes this flag: install the chart with 'helm install' instead of running this command",
+        )
     return Release(name, namespace)
 
 
@@ -44,7 +47,7 @@ def _member(line: Parsed, settings: Settings) -> None:
     try:
         size = values.size
     except (OSError, ValueError) as error:
-        raise CommandError(f"the chart's ConfigMap is not in {values.directory}: {error}") from None
+        raise CommandError(f"cannot read the chart's ConfigMap from {values.directory}: {error}") from None
     with file_errors():
         config = load_settings({**settings_of_pod(release, line.text("name"), size, run), **line.given}, os.environ)
         local_url = f"https://127.0.0.1:{config.listen_client_urls[0].port}"
@@ -90,13 +93,13 @@ def _restore(values: LiveValues, config: ServeConfig, file: Path, path: Path) ->
 def _teams_value(text: str) -> dict[str, Any]:
     teams = json.loads(text)
     if not isinstance(teams, dict) or not all(isinstance(team, dict) for team in teams.values()):
-        raise ValueError("allowed is a JSON object with an object for each team")
+        raise ValueError("must be a JSON object with an object for each team")
     return teams
 
 
 def _settings_value(text: str) -> dict[str, str]:
     if not isinstance(settings := json.loads(text), dict):
-        raise ValueError("allowed is a JSON object")
+        raise ValueError("must be a JSON object")
     return {name: value if isinstance(value, str) else json.dumps(value) for name, value in settings.items()}
 
 
@@ -109,7 +112,7 @@ def _check_settings(release: Release, settings: Mapping[str, str]) -> ServeConfi
     try:
         return load_settings({**of_pod, **settings}, {})
     except ConfigError as error:
-        raise CommandError(str(error), hint="correct the chart's value settings; nothing was changed") from None
+        raise CommandError(str(error), hint="fix 'settings' in the Helm values; nothing was changed") from None
 
 
 def _run_job(name: str, line: Parsed, settings: Settings) -> None:
@@ -122,7 +125,10 @@ def _run_job(name: str, line: Parsed, settings: Settings) -> None:
         # The chart's `teams` get client profiles without a certificate, which nodes that require one will refuse. This
         # warning is based on the settings and not on a test connection, because the profiles are saved before the
         # members run with the new settings.
-        show_message("Warning: the teams' profiles have no certificate, and would be refused: set client-cert-optional")
+        show_message(
+            "Warning: the profiles that the chart creates for 'teams' have no client certificate, so the nodes would "
+            "refuse them: set client-cert-optional in 'settings'"
+        )
     # The chart passes these values as environment variables, because `helm upgrade --reuse-values` may keep the 0.6
     # image, which would reject unknown flags.
     of_chart = os.environ.get("VALUES_DIGEST", ""), os.environ.get("HELM_RELEASE", "")
@@ -137,7 +143,7 @@ _COMMON: Final = (
     Flag("release", "The namespace and the name of the Helm release.", "", text_value, "NAMESPACE/NAME"),
     # The default is /dev/shm, which is private to each pod. An emptyDir volume is not used, because it would make
     # `kubectl drain` refuse to drain the host.
-    Flag("run-dir", "A directory in memory, for keys.", "/dev/shm", text_value, "DIR"),
+    Flag("run-dir", "An in-memory directory for private keys.", "/dev/shm", text_value, "DIR"),
 )
 
 
@@ -150,13 +156,25 @@ def _job(name: str, text: str) -> Command:
         examples=f"""coord kubernetes {name} --release=coord/coord --teams='{{"shop": {{"namespace": "shop/"}}}}'""",
         flags=(
             *_COMMON,
-            Flag("size", "The value size.", 3, int_value, "N"),
-            Flag("teams", "The value teams.", None, _teams_value, "JSON"),
-            Flag("settings", "The value settings.", None, _settings_value, "JSON"),
-            Flag("ca-secret", "The value caSecret.", "", str, "NAME"),
-            Flag("template", "A hash of the new pod template. If it differs, the pods will restart.", "", str, "HASH"),
-            Flag("storage", "A hash of the value storage, which must not change.", "", str, "HASH"),
-            Flag("timeout", "How long to wait in all.", 240.0, duration_value, "DURATION"),
+            Flag("size", "The number of members: 'size' in the Helm values.", 3, int_value, "N"),
+            Flag(
+                "teams",
+                "The teams that get a user and a Secret: 'teams' in the Helm values.",
+                None,
+                _teams_value,
+                "JSON",
+            ),
+            Flag("settings", "The nodes' settings: 'settings' in the Helm values.", None, _settings_value, "JSON"),
+            Flag("ca-secret", "The name of the Secret with the CA: 'caSecret' in the Helm values.", "", str, "NAME"),
+            Flag(
+                "template",
+                "A hash of the new pod template. If it differs from the current one, the pods will restart.",
+                "",
+                str,
+                "HASH",
+            ),
+            Flag("storage", "A hash of 'storage' in the Helm values, which must not change.", "", str, "HASH"),
+            Flag("timeout", "Total time that the Job may wait.", 240.0, duration_value, "DURATION"),
         ),
         has_global_flags=False,
     )
@@ -173,13 +191,19 @@ kubernetes = Group(
             text="""
             Run the node of a pod, with TLS and auto-rejoin.
 
-            It takes the flags of 'coord serve' too. It writes root's profile to root.toml in --run-dir.
+            It also accepts the flags of 'coord serve'. It writes root's profile to root.toml in --run-dir.
             """,
             examples="coord kubernetes member --release=coord/coord --name=coord-0",
             flags=(
                 *_COMMON,
                 Flag("ca-dir", "Where the Secret with the CA is mounted.", "/etc/coord-ca", text_value, "DIR"),
-                Flag("active-ca-dir", "Where the copy of the CA is mounted.", "/etc/coord-active", text_value, "DIR"),
+                Flag(
+                    "active-ca-dir",
+                    "Where the Secret with the chart's copy of the active CA is mounted.",
+                    "/etc/coord-active",
+                    text_value,
+                    "DIR",
+                ),
                 Flag("values-dir", "Where the ConfigMap is mounted.", "/etc/coord-values", text_value, "DIR"),
                 *OPTION_FLAGS,
             ),
@@ -190,13 +214,13 @@ kubernetes = Group(
             "delay-stop",
             _delay_stop,
             usage="--release=NAMESPACE/NAME [flags]",
-            text="Wait while the quorum needs this pod. This is the preStop hook of a member.",
+            text="Wait until this pod can stop without breaking the quorum. This is a member's preStop hook.",
             examples="coord kubernetes delay-stop --release=coord/coord",
             flags=_COMMON,
             has_global_flags=False,
         ),
-        _job("prepare", "Check the values, create the CA, and add or remove members."),
-        _job("unblock", "Do what pods need to get ready: replace stuck ones, and add members and users."),
+        _job("prepare", "Check the Helm values, create the CA, and add or remove members."),
+        _job("unblock", "Help the pods become ready: replace stuck pods, and add members and users."),
         _job("finish", "Enable authentication, and give each team its user and its Secret."),
     ),
 )

@@ -33,8 +33,8 @@ OPTION_FLAGS = [
 ]
 _FALLBACK = Flag(
     "fallback-client-urls",
-    "For an image's default command: listen here without TLS, unless listen-client-urls, a config file or a "
-    "certificate is set. It is only a flag.",
+    "Client URLs to listen on without TLS, unless listen-client-urls, a config file or a certificate is set. Meant "
+    "for the default command of a container image. It cannot be set by a variable or in the config file.",
     "",
     text_value,
     "URLS",
@@ -169,9 +169,9 @@ serve = _ServeCommand(
     text="""
     Run a node in the foreground.
 
-    Without flags it is a cluster of its own on 127.0.0.1:7379, with its data in ./coord.data. SIGTERM or Ctrl-C shuts
-    it down gracefully. Each flag can also be a variable, such as COORD_DATA_DIR for --data-dir, or a line in the TOML
-    file of --config-file. A flag overrides a variable, and a variable overrides the file. SIGHUP reloads
+    Without flags it starts a single-member cluster on 127.0.0.1:7379, with its data in ./coord.data. SIGTERM or Ctrl-C
+    shuts it down gracefully. Each flag can also be a variable, such as COORD_DATA_DIR for --data-dir, or a line in the
+    TOML file of --config-file. A flag overrides a variable, and a variable overrides the file. SIGHUP reloads
     certificates and log-level.
     """,
     examples="""

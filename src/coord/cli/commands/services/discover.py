@@ -19,13 +19,13 @@ from coord.tools.errors import bad_arguments
 _POLL_S: Final = 0.2
 """With `--watch`, the locally cached instances are checked for changes this often. The check sends no request, and the
 delay is too short for a person to notice."""
-_UNREACHABLE: Final = "the cluster cannot be reached: these are the last known instances"
+_UNREACHABLE: Final = "the cluster is unreachable: the list of instances may be out of date"
 _REACHABLE: Final = "the cluster can be reached again"
 
 
 def _discover(line: Parsed, settings: Settings) -> None:
     if len(line.words) != 1:
-        raise bad_arguments("discover takes a service", "coord discover api")
+        raise bad_arguments("discover needs exactly one argument: the name of a service", "coord discover api")
     service = os.fsencode(line.words[0])
     printer = settings.printer("instances")
     try:
@@ -61,9 +61,9 @@ discover = Command(
     _discover,
     usage="<service> [flags]",
     text="""
-    Print the instances of a service, one a line: the address, then the metadata as JSON.
+    Print the instances of a service, one per line: the address, then the metadata as JSON.
 
-    With --watch it goes on and prints changes: '+' for a new or changed instance, '-' for one that is gone. With
+    With --watch it keeps running and prints changes: '+' for a new or changed instance, '-' for one that is gone. With
     '-w json' it prints all instances again at each change.
     """,
     examples="""
@@ -71,5 +71,5 @@ discover = Command(
     coord discover api --watch
     coord discover api -w json                   # {"instances":[{"address":"10.0.0.5:80",…}]}
     """,
-    flags=(Flag("watch", "Go on, and print changes."),),
+    flags=(Flag("watch", "Keep running, and print each change of the instances."),),
 )

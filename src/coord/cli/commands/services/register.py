@@ -29,13 +29,16 @@ is too short for a person to notice."""
 def _register(line: Parsed, settings: Settings) -> None:
     words, command = split_command(line, 2)
     if len(words) != 2:
-        raise bad_arguments("register takes a service and the address of an instance", "coord register api 10.0.0.5:80")
+        raise bad_arguments(
+            "register needs two arguments: a service name, and the address of the instance",
+            "coord register api 10.0.0.5:80",
+        )
     service, address = words
     check = _check_of(line)
     metadata = _metadata_of(line.texts("metadata"))
     ttl_s = ttl_of(line)
     if (drain_s := line.seconds("drain")) < 0:
-        raise bad_arguments("--drain takes 0s or more")
+        raise bad_arguments("--drain cannot be negative")
     printer = settings.printer("registration")
     name = os.fsencode(service)
     interval_s = line.seconds("check-interval")
@@ -95,7 +98,7 @@ def _metadata_of(items: tuple[str, ...]) -> Mapping[str, str]:
     for item in items:
         name, equals, value = item.partition("=")
         if not equals or not name:
-            raise bad_arguments(f"bad metadata {quote(item)}", "--metadata name=value")
+            raise bad_arguments(f"bad metadata {quote(item)}", "use the form --metadata name=value")
         metadata[name] = value
     return metadata
 
@@ -121,15 +124,15 @@ register = Command(
     _register,
     usage="<service> <address> [flags] [-- command [arguments]]",
     text="""
-    Register an instance of a service until Ctrl-C. Users find it with 'coord discover' or a client.
+    Register an instance of a service until Ctrl-C. Others find it with 'coord discover' or a client.
 
-    With a check, the instance is registered only while the check passes. After Ctrl-C it is removed at once, after a
-    crash when the TTL has passed. If the cluster is down or full, also at the start, the command says so, goes on, and
-    registers as soon as it can.
+    With a check, the instance is registered only while the check passes. It is removed at once after Ctrl-C, and when
+    the TTL expires after a crash. If the cluster is down or full, even at startup, the command prints a warning, keeps
+    running, and registers as soon as it can.
 
-    With a command after --, the instance is registered while that runs, and the exit status is the command's. It starts
-    once the cluster has answered. No later outage ends it. Give a server --drain: then SIGTERM removes the instance
-    first, and reaches the command after that time.
+    With a command after --, the instance is registered while that runs, and the exit status is the command's. The
+    command starts once the cluster has answered, and is not terminated by a later outage. For a server, set --drain:
+    SIGTERM then deregisters the instance first, and is forwarded to the command after that delay.
     """,
     examples="""
     coord register api 10.0.0.5:80
@@ -137,7 +140,13 @@ register = Command(
     coord register api 10.0.0.5:80 --check-http http://10.0.0.5:80/health -- ./server
     """,
     flags=(
-        Flag("metadata", "Metadata of the instance, for its users.", (), list_value, "NAME=VALUE,…"),
+        Flag(
+            "metadata",
+            "Metadata of the instance, which clients see when they discover it.",
+            (),
+            list_value,
+            "NAME=VALUE,…",
+        ),
         Flag(
             "check-http",
             "The instance is healthy if a GET of this http or https URL returns a status from 200 to 399.",
@@ -149,7 +158,7 @@ register = Command(
         Flag("check-interval", "Time between two checks.", 2.0, duration_value, "DURATION"),
         Flag(
             "drain",
-            "At SIGTERM, remove the instance, and signal the command after this time.",
+            "On SIGTERM, deregister the instance, and wait this long before forwarding the signal to the command.",
             0.0,
             duration_value,
             "DURATION",

@@ -22,14 +22,14 @@ def _render(line: Parsed, settings: Settings) -> None:
     # Require exactly two arguments before `--`. Otherwise, if the user forgot the output file, the script named after
     # `--` would be taken as the output file and overwritten.
     if len(line.words) - (line.after_dashes or 0) != 2:
-        raise bad_arguments("render takes a template and a file", f"coord render {_USAGE}")
+        raise bad_arguments("render needs two arguments: a template and an output file", f"coord render {_USAGE}")
     words, command = split_command(line, 2)
     check = line.text("check")
     timeout_s = line.seconds("exec-timeout")
     if timeout_s <= 0:
-        raise bad_arguments("--exec-timeout takes more than 0s")
+        raise bad_arguments("--exec-timeout must be longer than 0s")
     if (interval_s := line.seconds("min-interval")) < 0:
-        raise bad_arguments("--min-interval takes 0s or more")
+        raise bad_arguments("--min-interval cannot be negative")
     require("jinja2", "jinja2")
     from coord.tools.services.renderer import keep_rendering, render_once
     from coord.tools.services.template import Template
@@ -39,11 +39,16 @@ def _render(line: Parsed, settings: Settings) -> None:
     with file_errors():
         template = Template(source, report)
         if not path.parent.is_dir():
-            raise bad_arguments(f"{path.parent} is no directory: create it first")
+            raise bad_arguments(f"{path.parent} is not a directory: create it first")
         if path.exists() and (not path.is_file() or path.samefile(source)):
-            raise bad_arguments(f"{words[1]} cannot be replaced: name a regular file other than the template")
+            raise bad_arguments(
+                f"cannot use {words[1]} as the output file: it must be a regular file, and not the template itself"
+            )
     if check and "{}" not in check and FILE_VARIABLE not in check:
-        report(f"Warning: --check has no {{}}, so it sees the new file only if it reads ${FILE_VARIABLE}")
+        report(
+            f"Warning: the --check command has no {{}} placeholder for the new file's path, so it checks the new file "
+            f"only if it reads ${FILE_VARIABLE}"
+        )
     target = Target(path, check, command, timeout_s, report)
     connection = connected(settings, waits=not line.on("once"))
 
@@ -62,7 +67,7 @@ render = Command(
     _render,
     usage=_USAGE,
     text="""
-    Write a file from keys and services, keep it current, and run a command after each change of the file.
+    Render a file from keys and services, keep it up to date, and run a command after each change of the file.
 
     The template is Jinja2, in a sandbox. All its reads are at one revision:
 
@@ -70,9 +75,9 @@ render = Command(
       keys("app/")                             the values below a prefix, by the rest of their keys
       service("api")                           the instances, each with address, host, port and metadata
 
-    The file is replaced atomically. It stays as it is if the template or the check fails, and during an outage of the
-    cluster. A command that is still due runs at the next start. SIGHUP reads the template again.
-    This needs the library Jinja2.
+    The file is replaced atomically. It is left unchanged if the template or the check fails, and during an outage of
+    the cluster. If 'coord render' exits before the command has succeeded for a change, the command runs at the next
+    start. SIGHUP reloads the template. This needs the library Jinja2.
     """,
     examples="""
     coord render nginx.conf.j2 /etc/nginx/nginx.conf --check 'nginx -t -c {}' -- nginx -s reload
@@ -80,8 +85,21 @@ render = Command(
     """,
     flags=(
         Flag("once", "Render one time, and exit."),
-        Flag("check", "A shell command that must accept the new file. {} is its path.", "", text_value, "COMMAND"),
+        Flag(
+            "check",
+            "A shell command that validates the new file before it replaces the old one. {} stands for the new "
+            "file's path.",
+            "",
+            text_value,
+            "COMMAND",
+        ),
         Flag("exec-timeout", "Kill the check or the command after this time.", 30.0, duration_value, "DURATION"),
-        Flag("min-interval", "The least time between two reloads.", 0.0, duration_value, "DURATION"),
+        Flag(
+            "min-interval",
+            "Minimum time between two updates of the file. Changes in between are written together.",
+            0.0,
+            duration_value,
+            "DURATION",
+        ),
     ),
 )

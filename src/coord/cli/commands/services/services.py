@@ -41,7 +41,7 @@ def _services(line: Parsed, settings: Settings) -> None:
     if not rows:
         words.append("No service was found.")
     elif response.more:
-        words.append("There are more: give a longer prefix.")
+        words.append("Not all services are shown: use a longer prefix to narrow the list.")
     show(printer.report(Report("services", _HEADER, rows, {"more": response.more}, words, items)))
 
 
@@ -52,7 +52,7 @@ services = Command(
     text="""
     List the services that have instances.
 
-    A user sees those whose keys it may read. 'coord discover' shows all instances of one service.
+    A user sees only the services whose keys it may read. 'coord discover' shows all instances of one service.
     """,
     examples="coord services\ncoord services prod/ -w json",
 )

@@ -15,10 +15,17 @@ from coord.tools.errors import bad_arguments
 def _export(line: Parsed, settings: Settings) -> None:
     if file := line.text("etcd"):
         if line.words or line.given.keys() & {"prefix", "from-key", "rev", "consistency"}:
-            raise bad_arguments("a file of etcd always holds everything", "coord export --etcd=etcd.snapshot")
+            raise bad_arguments(
+                "--etcd always exports the whole cluster at its current revision, and cannot select keys",
+                "coord export --etcd=etcd.snapshot",
+            )
         if file == "-":
-            raise bad_arguments("a file of etcd cannot go to a pipe", "coord export --etcd=etcd.snapshot")
-        settings.refuse_namespace("a file of etcd always holds everything")
+            raise bad_arguments(
+                "--etcd cannot write to standard output: specify a file or URL", "coord export --etcd=etcd.snapshot"
+            )
+        settings.refuse_namespace(
+            "--etcd always exports the whole cluster at its current revision, and cannot select keys"
+        )
         from coord.cli.commands.backups.import_export.to_etcd_file import export_etcd  # lazy: loads server code
 
         export_etcd(file, settings)
@@ -35,13 +42,19 @@ export = Command(
     _export,
     usage="[key] [range_end] [flags]",
     text="""
-    Print keys and values as text, one JSON object a line: all, or those that 'coord get' would find.
+    Print keys and values, one JSON object per line: all keys, or those that the arguments select as in 'coord get'.
 
-    All lines are of one revision. Keys and values that are no text are in Base64.
+    All keys are read at the same revision. Keys and values that are not valid UTF-8 are printed in Base64.
     """,
     examples="coord export --prefix cfg/ > cfg.jsonl",
     flags=[
         *(flag for flag in GET_FLAGS if flag.name in ("prefix", "from-key", "rev", "consistency")),
-        Flag("etcd", "Write everything to a snapshot file of etcd instead.", "", text_value, "FILE|URL"),
+        Flag(
+            "etcd",
+            "Write the whole cluster to this file in etcd's snapshot format, instead of printing JSON.",
+            "",
+            text_value,
+            "FILE|URL",
+        ),
     ],
 )

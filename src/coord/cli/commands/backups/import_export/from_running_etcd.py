@@ -28,8 +28,11 @@ from coord.tools.mirror.retries import Retries
 def import_running(line: Parsed, settings: Settings) -> None:
     """Copy the etcd cluster named on the command line and keep copying its changes. `--finish` does the switch."""
     if line.on("dry-run"):
-        raise bad_arguments("--dry-run takes a file", "save one with 'etcdctl snapshot save', and import that")
-    settings.refuse_namespace("a running etcd is imported into the whole cluster")
+        raise bad_arguments(
+            "--dry-run works only with a file, not with a running etcd",
+            "save a snapshot with 'etcdctl snapshot save', and import that file with --dry-run",
+        )
+    settings.refuse_namespace("an import from a running etcd always writes to the whole cluster")
     printer = settings.printer("report")
     # Prompt for the password now and store it in the settings, so that the connections below do not each prompt.
     settings = evolve(settings, password=settings.credentials[1])
@@ -58,10 +61,10 @@ def import_running(line: Parsed, settings: Settings) -> None:
 
 
 def _follow(mirror: AtomicMirror, auth: StoredAuth) -> None:
-    show_message("To switch, stop the programs that write to the source, and repeat this with --finish.")
+    show_message("To switch to coord, stop the programs that write to etcd, and run this command again with --finish.")
     if auth.is_enabled:
         show_message(
-            "That etcd has authentication enabled. Its users come then. "
-            "While coord has no authentication, any client can read the copies."
+            "The source etcd has authentication enabled, but its users are copied only by --finish. While coord has "
+            "authentication disabled, any client can read the copied keys."
         )
     mirror.run()

@@ -29,22 +29,37 @@ from coord.tools.importer.json_text import HEAD_BYTES, is_binary
 from coord.tools.importer.keys import ImportResult, import_keys
 
 _RUNNING_ETCD_FLAGS: Final = (
-    Flag("finish", "Switch: copy the last changes, the leases, users and roles, compare both sides, and end."),
-    Flag("replace", "Follow although coord has keys. Those that etcd lacks are deleted."),
-    Flag("interval", "How often to show the state while it changes.", 10.0, duration_value, "DURATION"),
+    Flag(
+        "finish",
+        "Complete the migration from a running etcd: copy the last changes, the leases, users and roles, compare "
+        "both clusters, and exit.",
+    ),
+    Flag(
+        "replace",
+        "Import from a running etcd even if coord already has keys. Keys that etcd does not have are deleted.",
+    ),
+    Flag(
+        "interval",
+        "How often to print the progress of an import from a running etcd.",
+        10.0,
+        duration_value,
+        "DURATION",
+    ),
     Flag("source-user", "The user name for etcd. It needs the role root.", "", text_value, "NAME[:PASSWORD]"),
-    Flag("source-password", "The password of that user.", "", text_value, "PASSWORD"),
-    Flag("source-cacert", "As --cacert, for etcd.", "", text_value, "FILE"),
-    Flag("source-cert", "As --cert, for etcd.", "", text_value, "FILE"),
-    Flag("source-key", "As --key, for etcd.", "", text_value, "FILE"),
-    Flag("source-insecure-skip-tls-verify", "As --insecure-skip-tls-verify, for etcd."),
+    Flag("source-password", "The password for --source-user.", "", text_value, "PASSWORD"),
+    Flag("source-cacert", "Like --cacert, but for the connection to etcd.", "", text_value, "FILE"),
+    Flag("source-cert", "Like --cert, but for the connection to etcd.", "", text_value, "FILE"),
+    Flag("source-key", "Like --key, but for the connection to etcd.", "", text_value, "FILE"),
+    Flag("source-insecure-skip-tls-verify", "Like --insecure-skip-tls-verify, but for the connection to etcd."),
 )
 
 
 @showing_warnings(WAIT_LOG)
 def _import(line: Parsed, settings: Settings) -> None:
     if len(line.words) != 1:
-        raise bad_arguments("import takes one file or URL", "coord import cfg.jsonl, or - for standard input")
+        raise bad_arguments(
+            "import needs exactly one argument: a file or a URL", "coord import cfg.jsonl, or - for standard input"
+        )
     printer = settings.printer("report")
     name = line.words[0]
     is_dry_run = line.on("dry-run")
@@ -58,19 +73,26 @@ def _import(line: Parsed, settings: Settings) -> None:
     for flag in _RUNNING_ETCD_FLAGS:
         if flag.name in line.given:
             hint = f"coord import http://127.0.0.1:2379 --{flag.name}{flag.metavar and '='}{flag.metavar}"
-            raise bad_arguments(f"--{flag.name} takes the URL of a running etcd, and {name} is none", hint)
+            raise bad_arguments(
+                f"--{flag.name} works only with the URL of a running etcd, but {name} is not such a URL", hint
+            )
     try:
         with _opened(name) as file:
             result = _import_file(file, name, line, settings)
     except NodeError as error:
         raise CommandError(str(error)) from error
     except OSError as error:
-        hint = f"a running etcd needs its scheme: coord import http://{name}" if re.search(r":\d+$", name) else ""
+        hint = (
+            f"to import from a running etcd, give a URL with a scheme: coord import http://{name}"
+            if re.search(r":\d+$", name)
+            else ""
+        )
         raise CommandError(f"{name}: {error.strerror}", status=EXIT_INPUT, hint=hint) from error
     if result.is_unguarded:
         show_message(
-            "Warning: if a program took a lock during this import, and the file has its key, the lock may have a "
-            "second owner. A cluster prevents that once it runs coord 0.6, after 'coord upgrade finish'."
+            "Warning: if a program acquired a lock during this import, and the file contains that lock's key, the "
+            "lock may now have two holders. The cluster prevents this once it runs coord 0.6 or later and 'coord "
+            "upgrade finish' has been run."
         )
     summary = {
         "changes": result.changes,
@@ -81,7 +103,8 @@ def _import(line: Parsed, settings: Settings) -> None:
         **result.counts,
     }
     words = [
-        f"{result.changes} keys {'would be' if is_dry_run else 'were'} written, {result.same} are the same",
+        f"{result.changes} keys {'would be' if is_dry_run else 'were'} written, {result.same} already had the same "
+        "value",
         *result.notes,
     ]
     if is_dry_run and result.changes > len(result.rows):
@@ -129,20 +152,22 @@ import_ = Command(
     _import,
     usage="<file or URL> [flags]",
     text="""
-    Put the keys and values that 'coord export', 'consul kv export' or 'etcdctl get -w json' has printed, or all that is
-    in a snapshot file of etcd. Other keys stay. Queues and jobs that the cluster has already are left alone. No key
-    loses its lease.
+    Import the keys and values that 'coord export', 'consul kv export' or 'etcdctl get -w json' has printed, or the
+    whole contents of an etcd snapshot file. Other keys are kept. Queues and jobs that already exist in the cluster are
+    skipped. No key loses its lease.
 
-    An import that is interrupted leaves nothing or all. Up to 4096 keys are one transaction, if they have at most
-    1 MiB, with each key counted twice. A larger import, of up to 1 GiB, is stored in the cluster first. Then the
-    cluster writes it part by part, also if the command ends meanwhile.
+    An interrupted import writes either all keys or none. Up to 4096 keys are written in one transaction, if their total
+    size is at most 1 MiB, with each key counted twice. A larger import, of up to 1 GiB, is first uploaded to the
+    cluster. The cluster then writes it in parts, even if the command exits meanwhile.
 
-    From a file of etcd, leases, users and roles come along too. Leases have their full TTL again, and their owners can
-    renew them here. From JSON, keys with a lease are left out, because they belong to clients that ran at that time.
+    From an etcd snapshot, leases, users and roles are imported too. Leases start again with their full TTL, and their
+    owners can renew them in coord. From JSON, keys with a lease are skipped, because they belong to clients that were
+    running at the time of the export.
 
-    With the URL of a running etcd, it copies all keys to a coord that has none. Then it copies each change. A
-    kill leaves no copies, or those of one moment of etcd. To switch, stop the programs that write to etcd, and
-    repeat the command with --finish. Leases, users and roles come along then.
+    With the URL of a running etcd, the command copies all keys to a coord cluster that has no keys, and then keeps
+    copying each change. If it is killed, coord has either no copies or a consistent copy of one moment. To switch to
+    coord, stop the programs that write to etcd, and run the command again with --finish. That also copies the leases,
+    users and roles.
     """,
     examples="""
     coord import cfg.jsonl --dry-run         # only shows what would change
@@ -152,7 +177,7 @@ import_ = Command(
     coord import http://127.0.0.1:2379 --finish
     """,
     flags=(
-        Flag("dry-run", "Write nothing, and show what a file would change."),
+        Flag("dry-run", "Show what importing the file would change, without writing anything."),
         WITH_QUEUES_AND_JOBS,
         *_RUNNING_ETCD_FLAGS,
     ),

@@ -34,7 +34,10 @@ def _new_object(text: str) -> Iterator[BinaryIO]:
     """
     url = parse_url(text)
     if url.is_folder:
-        raise bad_arguments("a file of etcd needs a name", f"coord export --etcd={url.beside('etcd.snapshot')}")
+        raise bad_arguments(
+            "the URL of --etcd must end in a file name, not in a folder",
+            f"coord export --etcd={url.beside('etcd.snapshot')}",
+        )
     storage = storage_of(url)
     storage.check_bucket(url)
     with tempfile.TemporaryFile() as file:

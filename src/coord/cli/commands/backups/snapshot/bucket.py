@@ -127,7 +127,10 @@ class Stored:
         try:
             names = self.storage.names(folder)
         except (DeniedError, OddNameError) as error:
-            show_message(f"Warning: the names of other backups cannot raise the revision: {error.text}")
+            show_message(
+                "Warning: cannot list the other backups in the folder, so the new revision may not be higher than "
+                f"theirs: {error.text}"
+            )
             return policy
         found = highest(backups_among(names), url.key.removeprefix(folder.key))
         if found and found.revision > policy.found:
@@ -146,7 +149,10 @@ def _choose(storage: Storage, folder: BucketUrl, at_least: Named | None = None) 
         return at_least
     show_message(f"The newest backup is {folder.beside(chosen.name)}")
     if (other := highest(backups, chosen.name)) and other.revision > chosen.revision:
-        show_message(f"Warning: {other.name} is older, but has a higher revision. A clock may have been wrong.")
+        show_message(
+            f"Warning: {other.name} is older than that backup, but has a higher revision. A clock may have been wrong "
+            "when one of them was saved."
+        )
     return chosen
 
 

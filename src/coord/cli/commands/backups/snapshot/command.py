@@ -45,11 +45,20 @@ def _save(line: Parsed, settings: Settings) -> None:
     name = file_of(line)
     printer = settings.printer("report")
     if name == PIPE and sys.stdout.isatty():
-        raise bad_arguments("a snapshot is no text for a terminal", "coord snapshot save - | gzip > backup.gz")
+        raise bad_arguments(
+            "cannot write a binary snapshot to a terminal: redirect standard output, or specify a file",
+            "coord snapshot save - | gzip > backup.gz",
+        )
     if line.text("consistency") not in ("l", "s"):
-        raise bad_arguments(f"unknown consistency flag {line.text('consistency')}", "--consistency takes l or s")
+        raise bad_arguments(
+            f"unknown consistency flag {line.text('consistency')}",
+            "--consistency must be l (linearizable) or s (serializable)",
+        )
     if name == PIPE and "expect-every" in line.given:
-        raise bad_arguments("--expect-every cannot know whether a pipe's reader keeps the backup", "name a file or URL")
+        raise bad_arguments(
+            "--expect-every cannot be used with '-', because coord cannot tell whether a piped backup is stored",
+            "save to a file or URL instead",
+        )
     url, keep = destination_of(line)
     is_serializable = line.text("consistency") == "s"
     began = time.monotonic()
@@ -63,7 +72,7 @@ def _save(line: Parsed, settings: Settings) -> None:
                 chunks = fetch(settings, serializable=is_serializable)
                 contents = to_pipe(chunks, sys.stdout.buffer) if name == PIPE else to_file(chunks, Path(name))
     except Interrupted:
-        raise CommandError("interrupted: there is no backup") from None
+        raise CommandError("interrupted: the backup was not saved") from None
     finally:
         show_progress("")
     seconds = round(time.monotonic() - began, 1)
@@ -81,7 +90,10 @@ def _save(line: Parsed, settings: Settings) -> None:
 
 def _fetch(line: Parsed, settings: Settings) -> None:
     if len(line.words) != 2 or line.words[1] == PIPE or is_url(line.words[1]):
-        raise bad_arguments("fetch takes a URL and a file", f"coord snapshot fetch {EXAMPLE} backup.snapshot")
+        raise bad_arguments(
+            "fetch needs two arguments: the URL of a backup, and a local file to save it in",
+            f"coord snapshot fetch {EXAMPLE} backup.snapshot",
+        )
     printer = settings.printer("report")
     stored = Stored.find(line.words[0])
     path = Path(line.words[1])
@@ -139,15 +151,15 @@ snapshot = Group(
             _save,
             usage="<file or URL> [flags]",
             text="""
-            Save the state of the cluster at one moment to a file, while clients go on.
+            Save a consistent snapshot of the cluster to a file, while clients keep working.
 
-            The first endpoint that answers sends it. While clients write, it sends slowly, so as not to hold them up.
-            The file is checked before it gets its name. With '-' it goes to standard output. It holds all keys and
-            values in the clear.
+            The first endpoint that answers sends the snapshot. While clients are writing, it sends slowly, so as not to
+            delay them. The file is verified before it gets its final name. With '-', the snapshot goes to standard
+            output. It holds all keys and values unencrypted.
 
             A URL such as s3://bucket/coord/ names object storage. Credentials, region and endpoint come from the
-            cloud's usual variables. If the URL ends in a slash, the backup gets a name with the cluster and the time,
-            and commands that read take the newest one there.
+            cloud's usual variables. If the URL ends in a slash, the backup is named after the cluster and the time, and
+            commands that read such a URL use the newest backup in that folder.
             """,
             examples="""
             coord snapshot save backup.snapshot
@@ -157,12 +169,20 @@ snapshot = Group(
             flags=(
                 Flag(
                     "consistency",
-                    "'l' saves all acknowledged writes. 's' saves what the node has, even without a leader.",
+                    "'l' (linearizable) saves all acknowledged writes. 's' (serializable) saves the node's local "
+                    "data, and works even without a leader.",
                     "l",
                     text_value,
                     "l|s",
                 ),
-                Flag("keep", "Then remove all but the last N that it has named for this cluster.", 0, keep_value, "N"),
+                Flag(
+                    "keep",
+                    "After saving, delete all but the newest N of this cluster's automatically named backups in the "
+                    "URL's folder.",
+                    0,
+                    keep_value,
+                    "N",
+                ),
                 EXPECT_EVERY,
             ),
         ),
@@ -170,14 +190,14 @@ snapshot = Group(
             "fetch",
             _fetch,
             usage="<URL> <file> [flags]",
-            text="Copy a backup from object storage to a file, and check it. It needs no node.",
+            text="Copy a backup from object storage to a file, and check it. No running node is needed.",
             examples="coord snapshot fetch s3://bucket/coord/ backup.snapshot",
         ),
         Command(
             "verify",
             _verify,
             usage="<file or URL> [flags]",
-            text="Check that a snapshot file is complete and undamaged. It needs no node.",
+            text="Check that a snapshot file is complete and undamaged. No running node is needed.",
             examples="""
             coord snapshot verify backup.snapshot
             gunzip < backup.gz | coord snapshot verify -

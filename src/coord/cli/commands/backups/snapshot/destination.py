@@ -38,18 +38,26 @@ def destination_of(line: Parsed) -> tuple[BucketUrl | None, int]:
     """
     name = file_of(line)
     if not name.strip():
-        raise bad_arguments("the file or URL is empty", "if the timer runs this command, set BACKUP_URL in backup.env")
+        raise bad_arguments(
+            "the name of the backup's file or URL is empty",
+            "if the systemd backup timer runs this command, set BACKUP_URL in backup.env",
+        )
     has_comment = _COMMENT.search(name) is not None
     try:
         url = parse_url(name) if is_url(name) else None
         if "keep" in line.given and (url is None or not url.is_folder):
-            raise bad_arguments("--keep needs a URL that ends in a slash", f"coord snapshot save {EXAMPLE} --keep=7")
+            raise bad_arguments(
+                "--keep works only with an object storage URL that ends in a slash",
+                f"coord snapshot save {EXAMPLE} --keep=7",
+            )
     except CommandError:
         if has_comment:
-            raise bad_arguments("the URL has a comment in it, which begins with '#'", _OWN_LINE) from None
+            raise bad_arguments(
+                "the URL is not valid: it appears to contain a comment, which begins with '#'", _OWN_LINE
+            ) from None
         raise
     if "keep" in line.given and line.number("keep") < 1:
-        raise bad_arguments("--keep takes 1 or more", "leave it out to keep all backups")
+        raise bad_arguments("--keep must be at least 1", "leave it out to keep all backups")
     if url is not None and has_comment:
         # Only warn: a '#' is valid in an object's path, and refusing it would break scheduled backups that work today.
         show_message(f"Warning: '#' and what follows it count as part of the URL: {_OWN_LINE}")

@@ -66,7 +66,10 @@ def differences(before: Values, after: Values) -> Iterator[tuple[str, bytes]]:
 def _diff(line: Parsed, settings: Settings) -> None:
     try:
         if not 1 <= len(line.words) <= 2:
-            raise bad_arguments("diff takes one or two files", "coord snapshot diff old.snapshot new.snapshot")
+            raise bad_arguments(
+                "snapshot diff needs one or two snapshot files as arguments",
+                "coord snapshot diff old.snapshot new.snapshot",
+            )
         printer = settings.printer("report")
         prefix = line.text("prefix").encode("utf-8", "surrogateescape")
         in_file = partial(_in_file, namespace=settings.namespace.encode(), prefix=prefix)
@@ -112,5 +115,5 @@ diff = Command(
     coord snapshot diff monday.snapshot tuesday.snapshot
     coord snapshot diff backup.snapshot --prefix=cfg/      # what has changed since
     """,
-    flags=(Flag("prefix", "Only compare keys that begin with this.", "", text_value, "PREFIX"),),
+    flags=(Flag("prefix", "Compare only the keys that begin with this prefix.", "", text_value, "PREFIX"),),
 )

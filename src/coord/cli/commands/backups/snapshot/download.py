@@ -71,7 +71,7 @@ def fetch(
         wait.pause()
     hint = next((one.hint for one in failures), "")
     if not serializable and any(isinstance(one.__cause__, Unavailable | DeadlineExceeded) for one in failures):
-        hint = "--consistency=s saves what a node has, without a leader"
+        hint = "if the cluster has no leader, add --consistency=s to save one node's local data"
     raise CommandError("; ".join(dict.fromkeys(one.text for one in failures)), hint=hint)
 
 
@@ -159,7 +159,9 @@ def to_file(chunks: Iterator[bytes], path: Path) -> Contents:
 def new_file(path: Path) -> Iterator[BinaryIO]:
     """Yield a temporary file beside `path`. If the block succeeds, the file is synced and renamed to `path`."""
     if path.exists() and not path.is_file():
-        raise CommandError(f"{path} is not a file", hint="'-' writes to standard output")
+        raise CommandError(
+            f"cannot write to {path}: it exists, and is not a regular file", hint="'-' writes to standard output"
+        )
     path = path.resolve()
     part = path.with_name(f".{path.name}.part")
     descriptor = _open_part(part)
@@ -197,7 +199,7 @@ def _open_part(part: Path) -> int:
         except BlockingIOError:
             os.close(descriptor)
             raise CommandError(
-                f"{part} belongs to a save that still runs: wait for it, or choose another name"
+                f"another save is still writing to {part}: wait for it to finish, or choose another file name"
             ) from None
         except BaseException:
             os.close(descriptor)

@@ -26,7 +26,7 @@ NEVER: Final = 0
 
 def _interval_s(text: str) -> int:
     def refuse(_: str) -> int:
-        raise ValueError("it takes a duration such as 24h, or 'never' after the last backup")
+        raise ValueError("must be a duration such as 24h, or 'never' if no more backups will follow")
 
     if text == "never":
         return NEVER
@@ -36,7 +36,8 @@ def _interval_s(text: str) -> int:
 
 EXPECT_EVERY: Final = Flag(
     "expect-every",
-    "Report the backup to the cluster, which alerts unless the next one comes within this time. 'never' ends that.",
+    "Report the backup to the cluster, so that the alert CoordBackupOverdue fires if the next one is not saved "
+    "within this time. 'never' turns that alert off.",
     NEVER,
     _interval_s,
     "DURATION",
@@ -53,7 +54,7 @@ def report_backup(settings: Settings, interval_s: int) -> None:
         # would forget its report after 14 days. An older report on another member would then be the latest again, and
         # the overdue alert would return.
         if failures := _report_to_all_members(settings):
-            _warn("not every member knows that it was the last", failures)
+            _warn("some members could not be told that no more backups are expected", failures)
         return
     failures = []
     for endpoint in settings.endpoints:

@@ -37,7 +37,10 @@ PIPE: Final = "-"
 def file_of(line: Parsed) -> str:
     """Return the file that the command line names. Raises `CommandError` if there is not exactly one."""
     if len(line.words) != 1:
-        raise bad_arguments("snapshot takes one file", "coord snapshot save backup.snapshot, or - for a pipe")
+        raise bad_arguments(
+            "this command needs exactly one argument: a snapshot file or URL",
+            "coord snapshot save backup.snapshot, or - for a pipe",
+        )
     return line.words[0]
 
 
@@ -56,11 +59,11 @@ _FOREIGN: Final = (
     (0, b"\x28\xb5\x2f\xfd", "it is compressed by zstd", "unpack it first: zstdcat {0} | coord snapshot verify -"),
     (0, b"PK\x03\x04", "it is a zip archive", "unpack it first: unzip {0}"),
     (0, b"age-encryption.org", "it is encrypted", "age -d -i KEY {0} | coord snapshot verify -"),
-    (0, b"{", "it has keys as text", "coord import {0}"),
+    (0, b"{", "it looks like keys exported as JSON", "coord import {0}"),
     (
         16,
         b"\xde\xc0\xef\xbe",
-        "it is the store of a data directory",
+        "it is the database file from a node's data directory",
         "coord recover --show DIR needs the whole data directory. This file alone is not enough",
     ),
 )
@@ -87,7 +90,7 @@ def open_snapshot(name: str | Stored, *, is_checked: bool = True) -> Iterator[tu
     if path.is_dir():
         has_backups = bool(backups_among(one.name for one in path.glob("*")))
         hint = list_hint(name) if has_backups else "coord recover --show " + name
-        raise CommandError(f"{name} is a directory, and a snapshot is a file", hint=hint)
+        raise CommandError(f"{name} is a directory, not a snapshot file", hint=hint)
     with path.open("rb") as file, pointing_to_list(str(path.parent)) if backups_among([path.name]) else nullcontext():
         if not file.seekable():
             with _piped(file, name, is_checked) as read:
@@ -121,7 +124,10 @@ def _piped(pipe: BinaryIO, name: str, is_checked: bool) -> Iterator[Read]:
         size_max = size_of(chunk) + _SPARE_BYTES
         while chunk:
             if file.tell() + len(chunk) > size_max:
-                raise CommandError(f"{name} goes on far behind its last page", hint="take the snapshot again")
+                raise CommandError(
+                    f"{name} is not a valid etcd snapshot: it is much longer than the database size in its header",
+                    hint="take the snapshot again",
+                )
             file.write(chunk)
             chunk = pipe.read(MIB)
         file.seek(0)
@@ -147,10 +153,10 @@ def _is_tar(start: bytes) -> bool:
 def _refuse_foreign(name: str, start: bytes, file: str) -> None:
     # Test for tar first, because such an archive begins with a file's name, which can look like other magic bytes.
     if _is_tar(start):
-        raise CommandError(f"{name} is no snapshot: it is a tar archive", hint=f"unpack it first: tar -xf {file}")
+        raise CommandError(f"{name} is not a snapshot: it is a tar archive", hint=f"unpack it first: tar -xf {file}")
     for offset, magic, what, remedy in _FOREIGN:
         if start.startswith(magic, offset):
-            raise CommandError(f"{name} is no snapshot: {what}", hint=remedy.format(file))
+            raise CommandError(f"{name} is not a snapshot: {what}", hint=remedy.format(file))
 
 
 def read_etcd(file: BinaryIO, name: str, *, is_checked: bool) -> EtcdSnapshot | None:
@@ -187,5 +193,8 @@ def compare(read: Read, path: Path) -> list[str]:
         changes = sum(1 for _ in engine.scan(0, 1 << 95))
         found = Counts(changes, len(engine.rows(Table.LEASES)), len(auth.users), len(auth.roles))
     if found != read.view.counts:
-        raise DamageError(f"{path} has {found}, but the file has {read.view.counts}: remove it, and restore again")
-    return [f"It has all that etcd's file has: {found}."]
+        raise DamageError(
+            f"the restored data in {path} has {found}, but the etcd snapshot has {read.view.counts}: remove the "
+            "restored data, and restore again"
+        )
+    return [f"The restored data has everything that the etcd snapshot has: {found}."]

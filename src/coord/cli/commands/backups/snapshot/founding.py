@@ -30,9 +30,9 @@ def backup_of(line: Parsed) -> Backup:
     file = locate(line.text("from"))
     policy = evolve(INIT_FROM, bump=bump_of(line))
     if not file:
-        raise bad_arguments("--from needs the file of a backup", "or - for standard input")
+        raise bad_arguments("--from needs the file of a backup", "specify a file or URL, or - for standard input")
     if isinstance(file, str) and file != PIPE and Path(file).is_dir():
-        raise bad_arguments(f"{file} is a directory, and --from takes one backup", list_hint(file))
+        raise bad_arguments(f"{file} is a directory, but --from needs a single backup file", list_hint(file))
     check_archive(line)
 
     def check() -> None:
@@ -60,11 +60,14 @@ def _who_gets_in(contents: Contents) -> Iterator[str]:
     users = contents.auth.users
     if not contents.auth.is_enabled:
         yield (
-            "The backup has no authentication, and this cluster requires it. Give each program a profile: "
-            "'coord user add NAME --prefix PREFIX --save-profile FILE'."
+            "Authentication was disabled in the backup, but this cluster requires it. Give each program a "
+            "profile: 'coord user add NAME --prefix PREFIX --save-profile FILE'."
         )
     if ROOT in users and users[ROOT].password:
-        yield "root keeps the password that it has in the backup."
+        yield "The user root keeps its password from the backup."
     if names := sorted(name for name, user in users.items() if name != ROOT and not user.password and not user.keys):
         listed = ", ".join(names[:_NAMES_MAX]) + (" and more" if len(names) > _NAMES_MAX else "")
-        yield printable(f"Users without a password cannot log in until 'coord cert register FILE': {listed}.")
+        yield printable(
+            "These users have no password, and cannot log in until you register their certificates with 'coord cert "
+            f"register FILE': {listed}."
+        )

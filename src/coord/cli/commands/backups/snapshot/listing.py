@@ -20,7 +20,9 @@ from coord.tools.errors import bad_arguments, file_errors
 
 def _list(line: Parsed, settings: Settings) -> None:
     if len(line.words) != 1 or not line.words[0]:
-        raise bad_arguments("list takes one directory or URL", f"coord snapshot list {EXAMPLE}")
+        raise bad_arguments(
+            "snapshot list needs exactly one argument: a directory or a URL", f"coord snapshot list {EXAMPLE}"
+        )
     printer = settings.printer("report")
     folder = line.words[0].removesuffix("/") + "/"
     if is_url(line.words[0]):
@@ -39,9 +41,11 @@ def _list(line: Parsed, settings: Settings) -> None:
         rows.append((time, cluster, str(backup.revision), human_bytes(size), file))
         items.append({"time": time, "cluster": cluster, "revision": backup.revision, "size_bytes": size, "file": file})
     others = len(sizes) - len(rows)
-    words = [] if rows else [f"{folder} has no backup that coord has named."]
+    words = (
+        [] if rows else [f"No backups were found in {folder}. Only files that coord named automatically are listed."]
+    )
     if others:
-        words.append(f"Files with other names are not shown: {others}.")
+        words.append(f"Files that are not shown, because they are not named like coord's backups: {others}.")
     columns = ("time", "cluster", "revision", "size", "file")
     show(printer.report(Report("backups", columns, rows, {"other_files": others}, words, items)))
 
@@ -61,10 +65,11 @@ list_ = Command(
     _list,
     usage="<directory or URL> [flags]",
     text="""
-    List the backups in a directory or in object storage, the newest last. It needs no node.
+    List the backups in a directory or in object storage, the newest last. No running node is needed.
 
-    It shows the backups that a node or 'coord snapshot save' has named. The time in UTC, the cluster and the revision
-    come from each name. No backup is read, so check the one that you choose with 'coord snapshot verify'.
+    It shows only the backups that were named automatically, by a node or by 'coord snapshot save'. The time in UTC, the
+    cluster and the revision come from each name. No backup is read, so check the one that you choose with 'coord
+    snapshot verify'.
     """,
     examples="""
     coord snapshot list s3://bucket/coord/

@@ -63,28 +63,44 @@ def _moment_value(text: str) -> RestorePoint | None:
     try:
         return RestorePoint(time_ms=parse_time_ms(text, int(time.time() * 1000)))
     except ValueError:
-        raise ValueError(f"allowed are a revision, and a time such as {TIME_EXAMPLES}") from None
+        raise ValueError(f"must be a revision, or a time such as {TIME_EXAMPLES}") from None
 
 
 LONG_REVISIONS: Final = Flag(
-    "long-revisions", "Choose a revision of 16 digits, as earlier releases did in a restore or a recovery."
+    "long-revisions",
+    "Jump to a 16-digit revision, as earlier releases did in a restore or a recovery, so that new fencing tokens are "
+    "higher than theirs.",
 )
 FILE_FLAGS: Final = (
     Flag(
-        "archive", "The directory of --archive-dir, to go on from the backup to a later moment.", "", str, "DIR"
+        "archive",
+        "The nodes' --archive-dir. Its archived log is replayed on top of the backup, to restore a later point in "
+        "time.",
+        "",
+        str,
+        "DIR",
     ),
     Flag(
         "at",
-        "That moment: a time, or a revision. A time without a zone is that of this host. The default is the end of "
-        "the archive.",
+        "With --archive, the time or revision to restore to. A time without a zone is in this host's zone. The "
+        "default is the end of the archive.",
         None,
         _moment_value,
         "TIME|REVISION",
     ),
-    Flag("skip-hash-check", "Take a file of etcd without a SHA-256: one copied from a data directory."),
-    Flag("bump-revision", "How far the revision jumps, if that is more than the default.", 0, int_value, "N"),
+    Flag(
+        "skip-hash-check",
+        "Accept an etcd file that has no SHA-256 checksum, such as one copied from etcd's data directory.",
+    ),
+    Flag(
+        "bump-revision",
+        "Raise the revision by at least this much. It has no effect if the default increase is larger.",
+        0,
+        int_value,
+        "N",
+    ),
     LONG_REVISIONS,
-)  # fmt: skip
+)
 """The flags that `bump_of` and `restore_file` read."""
 
 
@@ -92,9 +108,14 @@ def check_archive(line: Parsed) -> None:
     """Raise `CommandError` or `NodeError` if `--archive` or `--at` cannot work."""
     archive = line.text("archive")
     if not archive and line.given.get("at") is not None:
-        raise bad_arguments("--at needs an archive of the log", "add --archive, with what --archive-dir was")
+        raise bad_arguments(
+            "--at cannot be used without --archive",
+            "add --archive, with the directory that the nodes used as --archive-dir",
+        )
     if archive and not Path(archive).is_dir():
-        raise NodeError(f"{archive} is no directory: --archive takes what --archive-dir of the nodes was")
+        raise NodeError(
+            f"{archive} is not a directory: --archive must be the directory that the nodes used as --archive-dir"
+        )
 
 
 @contextmanager
@@ -126,11 +147,16 @@ def replayed(line: Parsed, read: Read, name: str, path: Path) -> Iterator[tuple[
         finally:
             gc.enable()
             show_progress("")
-        notes = ["The archive has nothing after the backup up to that moment."]
+        notes = ["The archive has no changes between the backup and the restore point."]
         if reached.time_ms:
-            notes = [f"The archive brought it to revision {reached.revision}, of {time_text(reached.time_ms)}."]
+            notes = [
+                f"The archive was replayed up to revision {reached.revision}, written at {time_text(reached.time_ms)}."
+            ]
         if reached.is_within_import:
-            notes.append("An import was written in part at that moment. The rest is left out.")
+            notes.append(
+                "An import was in progress at the restore point. Only the keys that it had written by then are "
+                "restored."
+            )
         if reached.damage and moment is None:
             notes.append(f"Later changes may be missing: {reached.damage}.")
         with reached.file.open("rb") as file:
@@ -163,7 +189,7 @@ def bump_of(line: Parsed) -> int:
     """Return `--bump-revision`, the minimum amount by which the restore raises the revision."""
     bump = line.number("bump-revision")
     if bump > BUMPED_REVISION_MAX:
-        raise bad_arguments(f"--bump-revision={bump}", f"it takes at most {BUMPED_REVISION_MAX}")
+        raise bad_arguments(f"--bump-revision={bump} is too large", f"it must be at most {BUMPED_REVISION_MAX}")
     return bump
 
 
@@ -217,7 +243,9 @@ def _restore(line: Parsed, settings: Settings) -> None:
     printer = settings.printer("report")
     bump = bump_of(line)
     if line.text("wal-dir"):
-        raise bad_arguments("coord keeps its log in the data directory", "leave out --wal-dir")
+        raise bad_arguments(
+            "--wal-dir is not supported: coord keeps its log in the data directory", "leave out --wal-dir"
+        )
     given = {name: line.given[name] for name in _OPTIONS if name in line.given}
     with file_errors():
         # Load the options in the same way as `coord serve`, so that the restore and the node agree on the member's
@@ -245,14 +273,14 @@ restore = Command(
     _restore,
     usage="<file or URL> --data-dir=<dir> [flags]",
     text="""
-    Make the data directory of a new cluster from a snapshot file of coord or etcd. It needs no node.
+    Create a new cluster's data directory from a snapshot of coord or etcd. No running node is needed.
 
-    Do this for one member only, with the settings that its node has. Start that node first. When it is ready,
-    start the others with empty data directories: they get the data from it. The revision jumps ahead with the
-    clock, so that watches, caches and fencing tokens never go back. Leases have their full TTL again. Users
-    stay, but have to log in again.
+    Do this for one member only, with the same settings as its node. Start that node first. When it is ready, start the
+    others with empty data directories: they get the data from it. The revision jumps ahead, based on the current time,
+    so that watches, caches and fencing tokens never go back. Leases start again with their full TTL. Users are kept,
+    but have to log in again.
 
-    With --archive, the state is that of a later moment than the backup.
+    With --archive, the archived log is replayed on top of the backup, to restore a later point in time.
     """,
     examples="""
     coord snapshot restore backup.snapshot --data-dir=coord.data
@@ -260,15 +288,36 @@ restore = Command(
     coord snapshot restore backup.snapshot --data-dir=coord.data --archive=/mnt/archive --at=2027-01-31T09:55:00Z
     """,
     flags=(
-        Flag("data-dir", "The new data directory. It must be missing or empty.", "", text_value, "DIR"),
+        Flag("data-dir", "The new data directory. It must be empty, or not exist yet.", "", text_value, "DIR"),
         Flag("config-file", "The file with the settings of the node.", "", text_value, "FILE"),
         Flag("name", "The name of the member.", "", text_value, "NAME"),
         Flag("initial-cluster", "All members of the new cluster.", (), list_value, "NAME=URL,…"),
-        Flag("initial-advertise-peer-urls", "Where the others reach this member.", (), list_value, "URL,…"),
+        Flag(
+            "initial-advertise-peer-urls",
+            "The peer URLs at which the other members reach this one.",
+            (),
+            list_value,
+            "URL,…",
+        ),
         Flag("initial-cluster-token", "The token of the new cluster.", "", text_value, "TOKEN"),
         *FILE_FLAGS,
-        Flag("mark-compacted", "For scripts of etcd. All before the new revision always counts as compacted."),
-        Flag("initial-memory-map-size", "For scripts of etcd. It changes nothing.", 0, _size_value, "BYTES"),
-        Flag("wal-dir", "For scripts of etcd. It has to be empty: the log is in --data-dir.", "", text_value, "DIR"),
+        Flag(
+            "mark-compacted",
+            "Accepted for compatibility with etcd. The history before the new revision is always marked as compacted.",
+        ),
+        Flag(
+            "initial-memory-map-size",
+            "Accepted for compatibility with etcd. It has no effect.",
+            0,
+            _size_value,
+            "BYTES",
+        ),
+        Flag(
+            "wal-dir",
+            "Accepted for compatibility with etcd, but must be empty: coord keeps its log in --data-dir.",
+            "",
+            text_value,
+            "DIR",
+        ),
     ),
 )

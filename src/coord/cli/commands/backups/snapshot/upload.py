@@ -54,4 +54,6 @@ def remove_old(saved: BucketUrl, keep: int) -> None:
             storage.remove(folder.beside(name))
             show_message(f"Removed {folder.beside(name)}")
     except CommandError as error:
-        raise CommandError(f"the new backup is saved, but --keep has failed: {error.text}") from None
+        raise CommandError(
+            f"the new backup is saved, but the old backups could not be deleted for --keep: {error.text}"
+        ) from None
