@@ -28,7 +28,7 @@ tell a difference from a failure."""
 
 def _apply(line: Parsed, settings: Settings) -> None:
     if len(line.words) != 1 or not line.words[0]:
-        raise bad_arguments("apply takes one file", "for example: coord apply users.toml")
+        raise bad_arguments("apply requires exactly one file as its argument", "for example: coord apply users.toml")
     (file,) = line.words
     printer = settings.printer("report")
     with file_errors():
@@ -49,7 +49,10 @@ def _apply(line: Parsed, settings: Settings) -> None:
     # Profile files are written last, so that no program reads a new password before the cluster accepts it.
     _make(changes + profiles, settings, printer)
     if declared.authentication is None and not state.authentication:
-        show_message("Warning: authentication is off, so everybody may do everything: write authentication = true")
+        show_message(
+            "Warning: authentication is off, so every client has full access: to enable it, add authentication = "
+            "true to the file"
+        )
 
 
 def _make(changes: list[Change], settings: Settings, printer: Printer) -> None:
@@ -99,7 +102,10 @@ def _state(settings: Settings) -> State:
         try:
             return read_state(client)
         except Unimplemented:
-            raise CommandError("this node is older than 0.6", hint="upgrade it, or use 'coord user'") from None
+            raise CommandError(
+                "'coord apply' needs coord 0.6 or later, but the node runs an older release",
+                hint="upgrade the node, or manage users with 'coord user'",
+            ) from None
 
 
 def _profile_changes(settings: Settings, declared: Declaration) -> Iterator[Change]:
@@ -128,12 +134,12 @@ apply = Command(
     text=f"""
     Make users, their permissions, quotas and limits match a TOML file, and print what has changed.
 
-    A permission that the file lacks is revoked. Users that it does not name stay. Keys are never deleted.
-    Repeat the command to finish an interrupted run. The file - is standard input. If the cluster refuses your login,
-    the command logs in with root's password from the file.
+    A user's permissions that are not in the file are revoked. Users that are not in the file are kept, unless you pass
+    --prune. Keys are never deleted. Repeat the command to finish an interrupted run. Pass - as FILE to read standard
+    input. If the cluster refuses your login, the command logs in with root's password from the file.
 
-    A user takes password-file, keep-old-password, namespace, prefix, read-prefix, roles, quota, quota-keys, requests,
-    write-bytes, leases, watches, connections and save-profile:
+    Each [users.NAME] table accepts the settings password-file, keep-old-password, namespace, prefix, read-prefix,
+    roles, quota, quota-keys, requests, write-bytes, leases, watches, connections and save-profile:
 
       authentication = true
 
@@ -154,8 +160,8 @@ apply = Command(
     coord apply users.toml --check --prune
     """,
     flags=(
-        Flag("check", "Only show the difference."),
+        Flag("check", "Show the changes that are needed, without making them."),
         Flag("prune", "Delete the users that the file does not name, except for root."),
-        Flag("insecure", "Enable authentication also if members speak without TLS."),
+        Flag("insecure", "Enable authentication even if the members communicate without TLS."),
     ),
 )

@@ -69,11 +69,11 @@ def _check(line: Parsed, settings: Settings) -> None:
     ]
     columns = ("member", "address", "program", "unknown user", "connections", "left", "users from there")
     is_safe = not any(one.client.connections for one in found)
-    words = ["nobody is connected without a user: 'coord auth enable' stops no program"]
+    words = ["no client is connected without a user, so 'coord auth enable' will not lock any out"]
     if not is_safe:
-        words = ["these have no user, and 'coord auth enable' would keep them out:"]
+        words = ["these clients are not logged in as an existing user, so 'coord auth enable' would lock them out:"]
     elif found:
-        words = ["nobody is connected without a user, but these were lately:"]
+        words = ["no client is connected without a user now, but these were within the last hour:"]
     if settings.format == "simple":
         report = Report("clients", (), (), {}, [*words, *(one.description for one in found)])
     else:
@@ -88,7 +88,9 @@ def _reset_root(line: Parsed, settings: Settings) -> None:
     directory = Path(line.text("data-dir"))
     identity = next(filter(Path.exists, (directory / "identity", directory / "member/coord/identity")), None)
     if identity is None:
-        raise CommandError(f"{directory} is no data directory", hint="name that of the node: --data-dir=DIR")
+        raise CommandError(
+            f"{directory} is not a coord data directory", hint="specify the node's data directory with --data-dir=DIR"
+        )
     hashed = hash_password(new_password(line, "root"), os.urandom(SALT_BYTES))
     reset_file = directory / RESET_FILE
     draft = directory / f"{RESET_FILE}.part"
@@ -101,11 +103,14 @@ def _reset_root(line: Parsed, settings: Settings) -> None:
             file.write(hashed)
         draft.replace(reset_file)
     except OSError as error:
-        raise CommandError(f"{directory}: {error.strerror}", hint="run this as the node's user") from None
+        raise CommandError(
+            f"{directory}: {error.strerror}", hint="run this command as the system user that runs the node"
+        ) from None
     if not Wait(_RESET_TIMEOUT_S).until(lambda: not reset_file.exists()):
         reset_file.unlink(missing_ok=True)
         raise CommandError(
-            "the node has not taken the new password", hint="it must run, and its cluster needs a leader"
+            "timed out waiting for the node to apply the new password",
+            hint="check that the node is running and that its cluster has a leader, then try again",
         )
     show(b"Password updated\n")
 
@@ -126,7 +131,7 @@ auth = Group(
             text="""
             Enable authentication.
 
-            First add the user root with a password. Clients that already log in notice nothing.
+            First add the user root with a password. Clients that already log in are not interrupted.
             """,
             examples="""
             coord user add root
@@ -136,7 +141,8 @@ auth = Group(
             flags=(
                 Flag(
                     "insecure",
-                    "Also if members speak without TLS. Then somebody in their network can do everything.",
+                    "Enable it even if the members communicate without TLS. Anyone on their network can then gain "
+                    "full access.",
                 ),
             ),
         ),
@@ -145,10 +151,11 @@ auth = Group(
             _check,
             usage="",
             text="""
-            Show who is connected to any member without a user, or was within the last hour.
+            List the clients that are connected without a user, or were within the last hour.
 
-            The exit status is 1 if somebody is connected whom 'coord auth enable' would keep out. An etcd client with
-            several endpoints names its user to one of them: see which users come from its address.
+            All members are checked. The exit status is 1 if 'coord auth enable' would lock out a connected client. An
+            etcd client with several endpoints logs in at only one of them, and can seem to have no user at the others,
+            so check which users connect from its address.
             """,
             examples="coord auth check -w table",
         ),
@@ -156,7 +163,7 @@ auth = Group(
             "disable",
             _disable,
             usage="",
-            text="Disable authentication. Users and roles stay.",
+            text="Disable authentication. Users and roles are kept.",
             examples="coord --user root auth disable",
         ),
         Command(
@@ -164,9 +171,10 @@ auth = Group(
             _reset_root,
             usage="--data-dir=DIR [flags]",
             text="""
-            Give root a new password, on the host of any member that runs.
+            Reset root's password. Run this on the host of any running member.
 
-            You need no login, but permission to write to the node's data directory. Logins with the old password end.
+            You do not need to log in, but you need write access to the node's data directory. Logins made with the old
+            password are revoked.
             """,
             examples="coord auth reset-root --data-dir=/var/lib/coord",
             flags=(Flag("data-dir", "The data directory of the node.", "./coord.data", text_value, "DIR"), INTERACTIVE),

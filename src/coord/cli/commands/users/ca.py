@@ -24,9 +24,9 @@ if TYPE_CHECKING:
 
 _WAIT_S: Final = 30.0
 _HOW: Final = (
-    "  - each profile: 'coord profile refresh FILE'; running programs take it up",
-    "  - etcd's clients, and all else with a CA file: the output of 'coord ca show'",
-    "  - each client certificate: a new one from 'coord cert client', and 'coord cert register'",
+    "  - for each profile, run 'coord profile refresh FILE'; running programs reload it automatically",
+    "  - for etcd clients and anything else with a CA file, replace that file with the output of 'coord ca show'",
+    "  - for each client certificate, create a new one with 'coord cert client', then run 'coord cert register'",
 )
 
 
@@ -42,19 +42,23 @@ def _rotate(line: Parsed, settings: Settings) -> None:
         else:
             _check_members(status)
             lines = [
-                "All members have the new CA. No node can see which CA a client has, so these may need the old one:"
+                "All members have the new CA. Nodes cannot see which CA a client trusts, so the following may still "
+                "need the old CA:"
             ]
             lines += [f"  - {printable(one)}" for one in _dependents(client, settings, status)] or ["  none was found"]
-            show(text_lines([*lines, "Give them the new one:", *_HOW]))
-            raise CommandError("the old CA has not ended", hint="'coord ca rotate --yes' ends it")
+            show(text_lines([*lines, "Give them the new CA:", *_HOW]))
+            raise CommandError(
+                "the rotation is not finished: the old CA is still valid",
+                hint="once all clients have the new CA, run 'coord ca rotate --yes' to retire the old one",
+            )
 
 
 def _begin(client: BlockingClient, status: CaStatus, wait_s: float) -> None:
-    show_message("Making a new CA, and giving it to the members")
+    show_message("Creating a new CA and distributing it to the members")
     status = take_step(client, status, wait_s)
     _warn_of_missing(status)
     head = "The cluster has a new CA, and the old one still works. Now give the new one to the clients:"
-    show(text_lines([head, *_HOW, "Then run 'coord ca rotate' again, to end the old CA."]))
+    show(text_lines([head, *_HOW, "Then run 'coord ca rotate' again to retire the old CA."]))
 
 
 def _end(client: BlockingClient, status: CaStatus, wait_s: float) -> None:
@@ -63,30 +67,47 @@ def _end(client: BlockingClient, status: CaStatus, wait_s: float) -> None:
     This never starts a new rotation, so running `coord ca rotate --yes` twice is harmless.
     """
     if not status.rank[0]:
-        raise CommandError("no rotation has begun, so --yes has nothing to end", hint="run 'coord ca rotate' first")
+        raise CommandError(
+            "no CA rotation has been started, so --yes has no old CA to retire",
+            hint="run 'coord ca rotate' without --yes first",
+        )
     had_both = status.phase is Phase.TRUSTED
     while status.phase is not Phase.DONE:
         _check_members(status)
         show_message(
-            "Ending the old CA" if status.phase is Phase.SIGNING else "Letting the new CA sign for the members"
+            "Retiring the old CA"
+            if status.phase is Phase.SIGNING
+            else "Switching the members to certificates from the new CA"
         )
         status = take_step(client, status, wait_s)
     _warn_of_missing(status)
-    lines = ["The old CA has ended. Save the new one: a copy from before the rotation is of no use."]
+    lines = ["The old CA is retired. Back up the new CA, because copies from before the rotation no longer work."]
     if had_both:
-        lines.append("Profiles and CA files still trust it beside the new one. Refresh them once more.")
+        lines.append(
+            "Profiles and CA files still trust the old CA as well as the new one. Refresh them once more to remove it."
+        )
     show(text_lines([*lines, *map(printable, _stale_files(status))]))
 
 
 def _check_members(status: CaStatus) -> None:
     if status.missing:
-        hint = "start it, or remove it with 'coord member remove' if it is lost for good; then run this again"
-        raise CommandError(f"the old CA cannot end while a member may need it: {status.why_missing}", hint=hint)
+        hint = (
+            "start that member, or remove it with 'coord member remove' if it is permanently lost; then repeat this "
+            "command"
+        )
+        raise CommandError(
+            f"cannot retire the old CA while a member may still need it: {status.why_missing}", hint=hint
+        )
 
 
 def _warn_of_missing(status: CaStatus) -> None:
     for one in status.missing:
-        show_message(printable(f"Warning: {one.name} follows by itself when it is back: {one.problem}"))
+        show_message(
+            printable(
+                f"Warning: {one.name} missed this step of the CA rotation, and will catch up automatically when it is "
+                f"back: {one.problem}"
+            )
+        )
 
 
 def _dependents(client: BlockingClient, settings: Settings, status: CaStatus) -> Iterator[str]:
@@ -102,17 +123,20 @@ def _dependents(client: BlockingClient, settings: Settings, status: CaStatus) ->
     yield from sorted(seen)
     for user in client.user_list().names:
         if user != "root" and user not in seen.values() and not parse_record(user):
-            yield f"user {user}: not seen within an hour"
+            yield f"user {user}: has not connected within the last hour"
     for record in filter(None, map(parse_record, client.role_list().names)):
         if record[1] > time.time():
-            yield f"the join token for {record[0]}: 'coord invite' makes another"
+            yield f"the join token for {record[0]}: create a new one with 'coord invite'"
     yield from _stale_files(status)
 
 
 def _stale_files(status: CaStatus) -> Iterator[str]:
     for one in status.members:
         if one.hint:
-            yield f"{one.name} has old files, which only other programs and release 0.4 read. Run there: {one.hint}"
+            yield (
+                f"{one.name} has outdated CA files, which only other programs and coord 0.4 read. To update them, run "
+                f"on its host: {one.hint}"
+            )
 
 
 def _show(line: Parsed, settings: Settings) -> None:
@@ -123,18 +147,19 @@ def _show(line: Parsed, settings: Settings) -> None:
 
 ca = Group(
     "ca",
-    text="Replace the CA of a cluster from 'coord init'.",
+    text="Replace the CA of a cluster that was created by 'coord init'.",
     commands=(
         Command(
             "rotate",
             _rotate,
             usage="[flags]",
             text="""
-            Give the cluster a new CA, and then end the old one.
+            Give the cluster a new CA, and then retire the old one.
 
-            The first call gives all members a new CA, and clients of the old one go on. The next call names who may
-            still need the old CA. With --yes, it ends the old CA, unless a member is down. No node restarts. It needs
-            the role root and a quorum. After a failure or Ctrl-C, the same command finishes the job.
+            The first run gives all members a new CA, and clients that have the old one keep working. The next run lists
+            the clients that may still need the old CA. With --yes, the command retires the old CA, unless a member is
+            down. No node restarts. The command needs the role root and a quorum. After a failure or Ctrl-C, run it
+            again to resume.
             """,
             examples="""
             coord ca rotate
@@ -143,7 +168,7 @@ ca = Group(
             coord ca rotate --yes
             """,
             flags=(
-                Flag("yes", "End the old CA. This never begins a rotation."),
+                Flag("yes", "Retire the old CA, which finishes the rotation. This never starts a new rotation."),
                 Flag("wait", "How long each step may wait for the members.", _WAIT_S, duration_value, "DURATION"),
             ),
         ),
@@ -154,7 +179,8 @@ ca = Group(
             text="""
             Print the CA file that clients need now.
 
-            It needs the role root. During a rotation, the file works before and after the end of the old CA.
+            This needs the role root. During a rotation, the printed file works both before and after the old CA is
+            retired.
             """,
             examples="coord ca show > ca.crt",
         ),

@@ -36,7 +36,9 @@ def _ca(line: Parsed, settings: Settings) -> None:
 
 def _node(line: Parsed, settings: Settings) -> None:
     if not line.words:
-        raise bad_arguments("coord cert node needs a name", hint="for example: coord cert node n1 10.0.0.5 n1.example")
+        raise bad_arguments(
+            "coord cert node needs the name of the node", hint="for example: coord cert node n1 10.0.0.5 n1.example"
+        )
     hosts = read_hosts(line.words)
     days = read_days(line.number("days"))
     from coord.tools.certs.files import read_ca
@@ -71,7 +73,14 @@ def _client(line: Parsed, settings: Settings) -> None:
     _write(line, {name: make_client(read_signers(*ca_files, now)[1], name, now, days)}, ca_files[0])
     if (directory / "setup.json").exists():
         path = directory / f"{name}.crt"
-        show(text_lines([f"A cluster from 'coord init' accepts it after 'coord cert register {path}'."]))
+        show(
+            text_lines(
+                [
+                    "A cluster created by 'coord init' accepts this certificate only after you run 'coord cert "
+                    f"register {path}'."
+                ]
+            )
+        )
 
 
 def _write(line: Parsed, pairs: dict[str, KeyPair], current_ca: Path | None = None) -> None:
@@ -89,10 +98,17 @@ def _write(line: Parsed, pairs: dict[str, KeyPair], current_ca: Path | None = No
         lines.append(f"{path}, {key_path}: valid until {pair.certificate.not_valid_after_utc:%Y-%m-%d}{for_hosts}")
     ca_path, ca_key_path = pair_paths(directory, CA)
     if CA in pairs:
-        lines.append(f"Keep {ca_key_path} secret, and off the nodes: it makes certificates.")
+        lines.append(
+            f"Keep {ca_key_path} secret, and do not copy it to the nodes: anyone who has it can issue certificates."
+        )
     if pairs.keys() - {CA}:
-        lines.append(f"Copy each pair to its machine, with {current_ca or ca_path}.")
-        lines.append("A key is readable by its owner alone: give it to the user who needs it, as by 'chown coord'.")
+        lines.append(
+            f"Copy each certificate and its key to the machine that uses them, together with {current_ca or ca_path}."
+        )
+        lines.append(
+            "Only its owner can read a key file, so change the owner to the user who needs it, for example with "
+            "'chown coord'."
+        )
     show(text_lines(lines))
 
 
@@ -103,7 +119,10 @@ def _show(line: Parsed, settings: Settings) -> None:
     directory = Path(line.text("dir"))
     paths = [Path(word) for word in line.words] or sorted(directory.glob("*.crt"))
     if not paths:
-        raise CommandError(f"{directory} has no certificates", hint="name files, or another directory with --dir")
+        raise CommandError(
+            f"no certificates (*.crt) found in {directory}",
+            hint="pass certificate files as arguments, or specify another directory with --dir",
+        )
     ca = Path(line.text("ca")) if line.text("ca") else None
     printer = settings.printer("report")
     items = []
@@ -126,17 +145,19 @@ def _show(line: Parsed, settings: Settings) -> None:
 
 _FORMAT: Final = next(flag for flag in GLOBAL_FLAGS if flag.name == "write-out")
 _DIR: Final = Flag("dir", "Directory of the certificates and keys.", "certs", text_value, "DIR")
-_FORCE: Final = Flag("force", "Replace files that exist.")
-_DAYS: Final = Flag("days", "How long it is valid, at most as long as the CA.", CERTIFICATE_DAYS, days_value, "DAYS")
+_FORCE: Final = Flag("force", "Overwrite existing files.")
+_DAYS: Final = Flag(
+    "days", "Days for which the certificate is valid. It never outlasts the CA.", CERTIFICATE_DAYS, days_value, "DAYS"
+)
 
 cert = Group(
     "cert",
     text="""
     Make certificates for TLS, and check them.
 
-    A CA signs the certificates of nodes and clients. Whoever has its file ca.crt can verify them.
+    A CA signs the certificates of nodes and clients. Anyone with the CA's file ca.crt can verify them.
 
-    A cluster from 'coord init' makes its certificates by itself, and accepts others once they are registered.
+    A cluster created by 'coord init' issues its own certificates, and accepts others only after 'coord cert register'.
     """,
     commands=(
         Command(
@@ -153,7 +174,7 @@ cert = Group(
             coord cert ca
             coord cert ca --dir /secure/certs --days 1825
             """,
-            flags=(_DIR, Flag("days", "How long it is valid.", CA_DAYS, days_value, "DAYS"), _FORCE),
+            flags=(_DIR, Flag("days", "Days for which the CA is valid.", CA_DAYS, days_value, "DAYS"), _FORCE),
             has_global_flags=False,
         ),
         Command(
@@ -182,8 +203,8 @@ cert = Group(
             text="""
             Make the certificates of all nodes at once, and a CA if there is none.
 
-            Give the value of --initial-cluster, or hosts in place of its URLs. To give a node several hosts, repeat its
-            name. The certificates are those of 'coord cert node'.
+            Pass the same list as for --initial-cluster, with URLs or plain hosts. To give a node several hosts, repeat
+            its name. The certificates are the same as those from 'coord cert node'.
             """,
             examples="""
             coord cert cluster n1=10.0.0.5,n2=10.0.0.6,n3=10.0.0.7
@@ -213,17 +234,21 @@ cert = Group(
             _show,
             usage="[FILE…] [flags]",
             text="""
-            Show what certificates say, and what is wrong with them.
+            Show the details of certificates, and check them for problems.
 
-            Without FILE it shows all in --dir. It compares NAME.crt with the key in NAME.key, and with the CA in
-            ca.crt, if they are in the same directory. It also tries them as a node does. The exit status is 1 if
-            anything is wrong.
+            Without FILE, the command shows all certificates in --dir. It compares NAME.crt with the key in NAME.key,
+            and with the CA in ca.crt, if they are in the same directory. It also loads and verifies them as a node
+            would. The exit status is 1 if anything is wrong.
             """,
             examples="""
             coord cert show
             coord cert show /etc/coord/n1.crt --ca /etc/ssl/company.pem
             """,
-            flags=(_DIR, Flag("ca", "File with the CAs that may have signed them.", "", text_value, "FILE"), _FORMAT),
+            flags=(
+                _DIR,
+                Flag("ca", "File with the CAs to verify the certificates against.", "", text_value, "FILE"),
+                _FORMAT,
+            ),
             has_global_flags=False,
         ),
         *cert_keys.COMMANDS,

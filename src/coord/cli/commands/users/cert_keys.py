@@ -24,13 +24,17 @@ if TYPE_CHECKING:
     from coord.protocol.entries import Member
     from coord.tools.setup.keys import KeyStatus
 
-_NOT_FROM_INIT: Final = "this is for clusters from 'coord init', with coord 0.5 or later on all members"
+_NOT_FROM_INIT: Final = (
+    "this command works only on clusters created by 'coord init', with coord 0.5 or later on all members"
+)
 
 
 def _read(line: Parsed) -> tuple[str, bytes]:
     """Read the certificate named on the command line. Return its user (common name) and its public key's hash."""
     if len(line.words) != 1:
-        raise bad_arguments("this command takes the file of one certificate", "for example: certs/alice.crt")
+        raise bad_arguments(
+            "this command requires exactly one certificate file as its argument", "for example: certs/alice.crt"
+        )
     from coord.tools.certs.describe import common_name
     from coord.tools.certs.files import is_ca, read_certificates
     from coord.transport.tls.context import read_pem
@@ -39,7 +43,10 @@ def _read(line: Parsed) -> tuple[str, bytes]:
     path = Path(line.words[0])
     certificate = read_certificates(path)[0]
     if is_ca(certificate):
-        raise bad_arguments(f"{path} is the certificate of a CA", "name that of a user, from 'coord cert client'")
+        raise bad_arguments(
+            f"{path} is the certificate of a CA, not of a user",
+            "pass a user's certificate, as created by 'coord cert client'",
+        )
     with file_errors():
         return common_name(certificate.subject), key_in(read_pem(path))
 
@@ -51,18 +58,24 @@ def _register(line: Parsed, settings: Settings) -> None:
 
     def register(client: BlockingClient) -> AuthResponse:
         if key_status(client) is None:
-            raise CommandError(_NOT_FROM_INIT, hint="other clusters accept each certificate of their CA")
+            raise CommandError(
+                _NOT_FROM_INIT,
+                hint="other clusters need no registration: they accept every certificate that their CA has signed",
+            )
         for member in client.member_list().members:
             # Refuse to register a member's public key for a user. The key would then stay valid after that member has
             # been removed.
             if member.key == key:
-                raise CommandError(f"this is the key of the member {member.name}", hint="it counts until its removal")
+                raise CommandError(
+                    f"cannot register this certificate for a user, because it has the key of the member {member.name}",
+                    hint="a member's key is already accepted, until that member is removed",
+                )
         try:
             return set_user_key(client, user, key, is_registered=True)
         except FailedPrecondition as error:
             if error.kind is not Kind.USER_NOT_FOUND:
                 raise
-            hint = f"'coord user add {user} --no-password' adds it"
+            hint = f"create the user with 'coord user add {user} --no-password'"
             raise CommandError(f"the certificate is for the user {user}, who does not exist", hint=hint) from None
 
     settings.change_auth(register, f"The certificate is registered for user {user}")
@@ -78,7 +91,10 @@ def _unregister(line: Parsed, settings: Settings) -> None:
 
     def unregister(client: BlockingClient) -> AuthResponse:
         if requires_keys(client) is False:
-            show_message("Warning: this cluster accepts unregistered certificates until 'coord cert require'.")
+            show_message(
+                "Warning: this cluster still accepts unregistered certificates. Run 'coord cert require' to reject "
+                "them."
+            )
         return set_user_key(client, user, key, is_registered=False)
 
     settings.change_auth(unregister, text)
@@ -92,7 +108,7 @@ def _require(line: Parsed, settings: Settings) -> None:
         members = client.member_list().members
         status = key_status(client)
     if status is None:
-        raise CommandError(_NOT_FROM_INIT, hint="other clusters end a certificate with --client-crl-file")
+        raise CommandError(_NOT_FROM_INIT, hint="in other clusters, revoke a certificate with --client-crl-file")
     if not status.requires_keys:
         hosts = addresses_of(members)
         joined = [member for member in members if member.incarnation]
@@ -100,13 +116,16 @@ def _require(line: Parsed, settings: Settings) -> None:
         if callers and not line.on("force"):
             show(text_lines(callers))
             hint = (
-                "register each with 'coord cert register FILE', or give it a profile from 'coord user add'; "
-                "restart programs that use root's profile; --force locks them out"
+                "register each certificate with 'coord cert register FILE', or give the client a profile from 'coord "
+                "user add'; restart programs that use root's profile; or pass --force to continue and lock these "
+                "clients out"
             )
-            raise CommandError("these clients have used unregistered certificates within an hour", hint=hint)
+            raise CommandError(
+                "the clients listed above have used unregistered certificates within the last hour", hint=hint
+            )
         with settings.client() as client:
             require_keys(client)
-    show(text_lines(["The cluster accepts only registered certificates. A removed host has no power."]))
+    show(text_lines(["The cluster now accepts only registered certificates. Removed hosts can no longer access it."]))
 
 
 def _ask(settings: Settings, member: Member) -> KeyStatus:
@@ -120,19 +139,19 @@ def _ask(settings: Settings, member: Member) -> KeyStatus:
         with evolve(settings, endpoints=member.client_urls).client() as client:
             status = key_status(client)
     except CommandError as error:
-        hint = "start it, or remove it if it is lost for good"
+        hint = "start that member, or remove it if it is permanently lost"
         raise CommandError(f"{member.name} does not answer: {error.text}", hint=hint) from None
     if status is None:
-        raise CommandError(f"{member.name} has no key of a host", hint=_NOT_FROM_INIT)
+        raise CommandError(f"{member.name} has no host key that could be registered", hint=_NOT_FROM_INIT)
     if not member.key:
-        hint = "it does so by itself, within seconds after 'coord upgrade finish'"
+        hint = "a member registers its key automatically, within seconds after 'coord upgrade finish'"
         raise CommandError(f"{member.name} has not registered its key yet", hint=hint)
     if member.key != status.key:
         hint = (
-            "if the others are a majority without it, "
-            f"stop it, and replace it with 'coord invite --replace {member.name}'"
+            "if the other members form a majority without it, stop it, and replace it with 'coord invite --replace "
+            f"{member.name}'"
         )
-        raise CommandError(f"{member.name} has another key than the one that is registered for it", hint=hint)
+        raise CommandError(f"the key of {member.name} differs from the one that is registered for it", hint=hint)
     return status
 
 
@@ -163,10 +182,11 @@ COMMANDS: Final = (
         _register,
         usage="FILE [flags]",
         text="""
-        Let a certificate log in at a cluster from 'coord init'.
+        Allow a client certificate to log in to a cluster created by 'coord init'.
 
-        Each member of such a cluster has the CA's key. So a certificate counts only if its key is registered for the
-        user that it names. This needs the role root. Deleting the user ends its certificates.
+        Every member of such a cluster has the CA's key, and could sign any certificate. So a certificate is accepted
+        only if its key is registered for the user that it names. This needs the role root. Deleting the user revokes
+        its certificates.
         """,
         examples="coord cert register /etc/coord/alice.crt",
     ),
@@ -175,28 +195,31 @@ COMMANDS: Final = (
         _unregister,
         usage="FILE | --all-of USER [flags]",
         text="""
-        End a registered certificate, and close its connections.
+        Revoke a registered certificate, and close its connections.
 
-        The certificates of members end with 'coord member remove'.
+        To revoke the certificate of a member, use 'coord member remove'.
         """,
         examples="""
         coord cert unregister /etc/coord/alice.crt
         coord cert unregister --all-of alice      # needs no file
         """,
-        flags=(Flag("all-of", "End all certificates of this user.", "", text_value, "USER"),),
+        flags=(Flag("all-of", "Revoke all certificates of this user.", "", text_value, "USER"),),
     ),
     Command(
         "require",
         _require,
         usage="[flags]",
         text="""
-        End all unregistered certificates of an upgraded cluster from 'coord init'.
+        Make an upgraded cluster that was created by 'coord init' reject unregistered certificates.
 
-        Until then, a removed host can make itself root with the CA's key. The command first checks that each member
-        has registered its key. It refuses, and names them, if clients have lately used other certificates. No node
-        restarts. Logins from before cluster version 4 end too, so restart programs that cannot log in again.
+        Until you run this, a removed host can use its copy of the CA's key to log in as root. The command first checks
+        that each member has registered its key. If clients have recently used unregistered certificates, it lists them
+        and changes nothing. No node restarts. Logins from before cluster version 4 are revoked too, so restart programs
+        that cannot log in again.
         """,
         examples="coord cert require",
-        flags=(Flag("force", "Also if clients still use unregistered certificates."),),
+        flags=(
+            Flag("force", "Continue even if clients still use unregistered certificates. They will be locked out."),
+        ),
     ),
 )

@@ -21,11 +21,15 @@ _NOT_ITS_OWN = ("user", "password", "cert", "key", "insecure-skip-tls-verify")
 def _refresh(line: Parsed, settings: Settings) -> None:
     file = line.words[0] if line.words else settings.profile.path
     if len(line.words) > 1 or not file:
-        raise bad_arguments("profile refresh takes one profile", "coord profile refresh app.toml")
+        raise bad_arguments(
+            "profile refresh requires exactly one profile file", "for example: coord profile refresh app.toml"
+        )
     if flag := next((name for name in _NOT_ITS_OWN if name in line.given), ""):
-        raise bad_arguments(f"a profile is refreshed with its own permissions and checks, so leave out --{flag}")
+        raise bad_arguments(
+            f"--{flag} cannot be used here, because a profile is refreshed with its own credentials and TLS checks"
+        )
     if Path(file).exists() and not Path(file).is_file():
-        raise bad_arguments(f"{file} is no regular file")
+        raise bad_arguments(f"{file} is not a regular file")
     with cluster_errors():
         saved = read_profile(file)
     given = Profile(settings.given.endpoints, settings.given.cacert)
@@ -37,18 +41,21 @@ def _refresh(line: Parsed, settings: Settings) -> None:
         current = current_profile(own, known)
     except CommandError as failure:
         if isinstance(failure.__cause__, ConnectionFailed):
-            failure.hint = "if its hosts are gone, name a member with --endpoints; if its CA has ended, add --cacert"
+            failure.hint = (
+                "if the profile's hosts are gone, specify a current member with --endpoints; if its CA was retired, "
+                "pass the new CA with --cacert"
+            )
         raise
     values = changes(saved, current)
     with file_errors():
         change_profile(own, Path(saved.path), values)
     ca = ", and the cluster's current CA" if "cacert" in values else ""
-    show(text_lines([f"{file} has the endpoints {', '.join(current.endpoints)}{ca}"]))
+    show(text_lines([f"{file} now has the endpoints {', '.join(current.endpoints)}{ca}"]))
 
 
 profile = Group(
     "profile",
-    text="Keep a profile current.",
+    text="Keep a client profile (a file with endpoints, CA and credentials) up to date.",
     commands=(
         Command(
             "refresh",
@@ -57,13 +64,14 @@ profile = Group(
             text="""
             Write the current members and CAs of its cluster into a profile.
 
-            It needs only that profile's own permissions. Without a file, it is the profile that commands use.
-            Running programs take it up by themselves. With --follow-members=false, it adds no members.
+            The command logs in with that profile, and needs no further permissions. Without a file, it refreshes the
+            profile that commands currently use. Running programs reload the profile automatically. With
+            --follow-members=false, no members are added.
             """,
             examples="""
             coord profile refresh shop.toml
             coord profile refresh shop.toml --endpoints 10.0.0.9:7379   # all its hosts are gone
-            coord profile refresh shop.toml --cacert ca.crt             # its CA has ended
+            coord profile refresh shop.toml --cacert ca.crt             # its CA was retired
             """,
         ),
     ),

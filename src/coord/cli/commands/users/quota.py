@@ -35,7 +35,7 @@ def limit_of(line: Parsed, flag: str) -> int | None:
         if (flag != "keys" or text.isdigit()) and 1 <= (limit := size_bytes(text)) <= QUOTA_LIMIT_MAX:
             return limit
     example = "a number above 0, such as 100000" if flag == "keys" else "a size above 0, such as 100Mi"
-    raise bad_arguments(f"--{flag} takes {example}, not {quote(text[:40])}")
+    raise bad_arguments(f"--{flag} must be {example}, but is {quote(text[:40])}")
 
 
 def known_quotas(client: BlockingClient) -> list[Quota]:
@@ -55,7 +55,10 @@ def add_quota(client: BlockingClient, prefix: str, bytes_max: int) -> None:
     if found is None:
         client.quota_set(os.fsencode(prefix), bytes_max=bytes_max)
     elif found.bytes_max != bytes_max:
-        raise CommandError(f"the prefix {prefix} has another quota", hint="leave out --quota, or use 'coord quota set'")
+        raise CommandError(
+            f"the prefix {prefix} already has a different quota",
+            hint="leave out --quota to keep it, or change it with 'coord quota set'",
+        )
 
 
 def command_of(one: Quota) -> str:
@@ -81,7 +84,7 @@ def _set(line: Parsed, settings: Settings) -> None:
     bytes_max = limit_of(line, "bytes")
     keys_max = limit_of(line, "keys")
     if bytes_max is None and keys_max is None:
-        raise bad_arguments("a quota needs --bytes or --keys", "'coord quota remove' removes one")
+        raise bad_arguments("a quota needs --bytes or --keys", "to remove a quota, use 'coord quota remove'")
     printer = settings.printer("report")
     with settings.client() as client:
         before = [one for one in known_quotas(client) if one.prefix == prefix]
@@ -95,7 +98,11 @@ def _set(line: Parsed, settings: Settings) -> None:
         for unit, old, new in (("bytes", one.bytes_max, bytes_max), ("keys", one.keys_max, keys_max))
         if old and not new
     ]
-    words += ["It is full: writes that add to it are refused." for one in found if share_of(one) >= 1]
+    words += [
+        "The quota is already used up: writes that add data below this prefix are refused."
+        for one in found
+        if share_of(one) >= 1
+    ]
     show(printer.report(_report(found, words)))
 
 
@@ -104,7 +111,7 @@ def _list(line: Parsed, settings: Settings) -> None:
     printer = settings.printer("report")
     with settings.client() as client:
         quotas = client.quota_list().quotas
-    show(printer.report(_report(quotas, [] if quotas else ["There is no quota on keys that you may use."])))
+    show(printer.report(_report(quotas, [] if quotas else ["No quota applies to the keys that you have access to."])))
 
 
 def _remove(line: Parsed, settings: Settings) -> None:
@@ -118,30 +125,30 @@ def _remove(line: Parsed, settings: Settings) -> None:
 
 quota = Group(
     "quota",
-    text="Limit the current keys and values below a prefix. Only the role root may set and remove quotas.",
+    text="Limit the number and size of the current keys below a prefix. Only the role root may set and remove quotas.",
     commands=(
         Command(
             "set",
             _set,
             usage="PREFIX [flags]",
             text="""
-            Set the limits of a prefix, in place of those that it had.
+            Set the quota of a prefix, replacing all of its previous limits.
 
-            A write that would exceed a limit is refused. Deletes and writes that shrink always work, and locks and
-            queues have an allowance. Prefixes can be nested: a write must fit into each quota above its keys.
-            The command returns when the keys that exist are counted.
+            A write that would exceed a limit is refused. Deletes and writes that reduce usage always work, and locks
+            and queues get some extra room. Prefixes can be nested: a write must fit every quota that covers its keys.
+            The command returns once the existing keys have been counted.
             """,
             examples="coord quota set shop/ --bytes 100Mi --keys 100000",
             flags=(
-                Flag("bytes", "The most bytes of keys and values, such as 100Mi.", "", text_value, "SIZE"),
-                Flag("keys", "The most keys.", "", text_value, "N"),
+                Flag("bytes", "Maximum total size of the keys and values, such as 100Mi.", "", text_value, "SIZE"),
+                Flag("keys", "Maximum number of keys.", "", text_value, "N"),
             ),
         ),
         Command(
             "list",
             _list,
             usage="",
-            text="Show the use of each quota beside its limits. A user sees its own.",
+            text="Show the usage and limits of each quota. A user sees only the quotas on its own keys.",
             examples="coord quota list",
         ),
         Command(

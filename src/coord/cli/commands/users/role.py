@@ -15,7 +15,9 @@ _TYPES = ("read", "write", "readwrite")
 
 def _name(line: Parsed, command: str) -> str:
     if len(line.words) != 1:
-        raise bad_arguments(f"role {command} command requires role name as its argument", "'coord role list' has them")
+        raise bad_arguments(
+            f"role {command} command requires role name as its argument", "'coord role list' shows the existing roles"
+        )
     return line.words[0]
 
 
@@ -66,7 +68,7 @@ def _grant(line: Parsed, settings: Settings) -> None:
         raise bad_arguments("role grant-permission command requires role name, permission type, and key", usage)
     name, allows, *words = line.words
     if allows.lower() not in _TYPES:
-        raise bad_arguments(f"invalid permission type: {allows}", f"it is one of {', '.join(_TYPES)}")
+        raise bad_arguments(f"invalid permission type: {allows}", f"the type must be one of {', '.join(_TYPES)}")
     key, prefix, range_end = _keys(line, tuple(words))
     settings.change_auth(
         lambda client: client.role_grant(name, allows.lower(), key, prefix=prefix, range_end=range_end),
@@ -105,13 +107,17 @@ role = Group(
     text="Manage roles and their permissions.",
     commands=(
         Command(
-            "add", _add, usage="<role>", text="Add a role. It allows nothing at first.", examples="coord role add app"
+            "add",
+            _add,
+            usage="<role>",
+            text="Add a role. A new role has no permissions.",
+            examples="coord role add app",
         ),
         Command(
             "delete",
             _delete,
             usage="<role>",
-            text="Delete a role, and take it from all users.",
+            text="Delete a role, and revoke it from all users.",
             examples="coord role delete app",
         ),
         Command("get", _get, usage="<role>", text="Show what a role allows.", examples="coord role get app"),
@@ -135,7 +141,7 @@ role = Group(
             "revoke-permission",
             _revoke,
             usage="<role> <key> [<end>] [flags]",
-            text="Revoke the permission that was granted for the same key or keys. Watches that depend on it end.",
+            text="Revoke a role's permission for exactly this key or range. Watches that need it are canceled.",
             examples="coord role revoke-permission app app/ --prefix",
             flags=_KEYS,
         ),

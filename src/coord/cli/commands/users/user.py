@@ -39,7 +39,7 @@ def new_password(line: Parsed, name: str) -> str:
     if not line.on("interactive"):
         password = read_password()
     else:
-        hint = "with --interactive=false, it is one line of standard input"
+        hint = "pass --interactive=false to read the password from one line of standard input"
         password = ask_password(f"Password of {name}: ", hint)
         if password != ask_password(f"Type password of {name} again for confirmation: ", hint):
             raise bad_arguments("given passwords are different")
@@ -53,14 +53,18 @@ def _add(line: Parsed, settings: Settings) -> None:
     name, colon, password = word.partition(":")
     password = clean_password(password)
     if bool(password) + bool(line.text("new-user-password")) + line.on("no-password") > 1:
-        raise bad_arguments("<name>:<password>, --new-user-password and --no-password exclude each other")
+        raise bad_arguments("<name>:<password>, --new-user-password and --no-password are mutually exclusive")
     file = line.text("save-profile")
     # Here `--namespace` sets the new user's namespace. It must not be applied to this command's own requests, which use
     # full key names.
     namespace = line.text("namespace")
     settings = settings.whole_cluster
     if namespace[-1:].isalnum():
-        raise bad_arguments(f"the namespace {namespace} would include those that begin so", f"write {namespace}/")
+        raise bad_arguments(
+            f"the namespace {namespace} must end with a separator, or it would include every namespace that starts "
+            f"with {namespace}",
+            f"use {namespace}/ instead",
+        )
     grants = {namespace: PermissionType.READWRITE} if namespace else {}
     grants |= {prefix: allows for flag, allows in _GRANTS.items() for prefix in line.texts(flag)}
     for flag in ("save-profile", "namespace", *_GRANTS):
@@ -69,13 +73,19 @@ def _add(line: Parsed, settings: Settings) -> None:
     bytes_max = limit_of(line, "quota")
     own = [namespace] if namespace else line.texts("prefix")
     if bytes_max and len(own) != 1:
-        raise bad_arguments("--quota needs --namespace, or one --prefix", "'coord quota set' limits any prefix")
+        raise bad_arguments(
+            "--quota needs --namespace, or exactly one --prefix",
+            "to set a quota on any other prefix, use 'coord quota set'",
+        )
     quota = (own[0], bytes_max) if bytes_max else None
     write_bytes = limit_value(line, "write_bytes") if "write-bytes" in line.given else None
     if write_bytes and name == "root":
-        raise bad_arguments("the user root has no limits", "leave out --write-bytes")
+        raise bad_arguments("the user root cannot be given limits", "leave out --write-bytes")
     if file and line.on("no-password"):
-        raise bad_arguments("a profile needs a password", "leave out --no-password, and the user gets a random one")
+        raise bad_arguments(
+            "--save-profile cannot be used with --no-password, because the profile needs a password",
+            "leave out --no-password, and the user gets a random password",
+        )
     if line.on("no-password"):
         password = ""
     elif not colon:
@@ -102,13 +112,18 @@ def _add_with_permissions(settings: Settings, user: User, file: str, quota: tupl
     with settings.client() as client:
         left = add_user(client, settings, user, file, quota)
         response = AuthResponse(client.auth_status().header)
-    text = f"User {user.name} " + ("exists, and has more permissions than this line gives" if left else "created")
+    text = f"User {user.name} " + (
+        "already exists, and has more permissions than this command specifies" if left else "created"
+    )
     if is_printed(file):
         show_message(text)
     else:
         show(printer.auth_change(text + (f", with its profile in {file}" if file else ""), response))
     for change in left:
-        show_message(f"To match this line, change the {change.subject}: {change.text}. 'coord apply' does that")
+        show_message(
+            "To remove what this command does not specify, use 'coord apply'. It would make this change to the "
+            f"{change.subject}: {change.text}"
+        )
 
 
 def _password(line: Parsed, settings: Settings) -> None:
@@ -122,7 +137,7 @@ def _password(line: Parsed, settings: Settings) -> None:
         return
     password = "" if ends else new_password(line, name)
     if ends:
-        settings.change_auth(lambda client: client.user_end_old_password(name), "Old password ended")
+        settings.change_auth(lambda client: client.user_end_old_password(name), "Old password revoked")
     else:
         settings.change_auth(lambda client: client.user_password(name, password, keep_old=keeps), "Password updated")
 
@@ -131,7 +146,11 @@ def _password_with_profile(line: Parsed, settings: Settings, name: str) -> None:
     if not (file := line.text("save-profile")):
         raise bad_arguments("--save-profile is empty", f"for example: --save-profile {name}.toml")
     if line.on("end-old") or line.given.get("keep-old") is False:
-        raise bad_arguments("--save-profile keeps the old password", "end it with --end-old alone, afterwards")
+        raise bad_arguments(
+            "--save-profile always keeps the old password valid, so it cannot be used with --end-old or "
+            "--keep-old=false",
+            "to revoke the old password, run the command again afterwards with only --end-old",
+        )
     password = "" if line.on("interactive") else new_password(line, name)
     printer = settings.printer("auth_change")
     namespace = line.text("namespace")
@@ -142,15 +161,18 @@ def _password_with_profile(line: Parsed, settings: Settings, name: str) -> None:
     with settings.client() as client:
         is_new = renew_password(client, settings, name, password, file, namespace)
         response = AuthResponse(client.auth_status().header)
-    text = f"Password updated, with the profile in {file}" if is_new else f"{file} has the newest password already"
-    validity = f"The old one is valid until 'coord user passwd {name} --end-old'"
+    text = f"Password updated, with the profile in {file}" if is_new else f"{file} already has the newest password"
+    validity = f"The old password remains valid until you run 'coord user passwd {name} --end-old'"
     if is_printed(file):
         show_message(f"Password updated. {validity}")
     else:
         show(printer.auth_change(f"{text}. {validity}", response))
     if may_lack_namespace:
         new = "The profile" if is_printed(file) else file
-        show_message(f"{new} is new, and has no namespace. If the old profile has one, copy that line into it")
+        show_message(
+            f"{new} was newly created, and has no namespace setting. If the user's old profile has one, copy that "
+            "line into the new profile"
+        )
 
 
 def _delete(line: Parsed, settings: Settings) -> None:
@@ -166,7 +188,8 @@ def _delete(line: Parsed, settings: Settings) -> None:
     settings.change_auth(delete, f"User {name} deleted")
     if left:
         show_message(
-            f"its leases stay until they expire: 'coord lease revoke --of-user {shlex.quote(name)}' ends all {left}"
+            f"the user's leases remain until they expire; to revoke all {left} now, run 'coord lease revoke --of-user "
+            f"{shlex.quote(name)}'"
         )
 
 
@@ -183,7 +206,7 @@ def _get(line: Parsed, settings: Settings) -> None:
         has_old = settings.format == "simple" and _has_old_password(client, name)
     if has_old:
         used = [one.description for one in recent_logins(settings, name)[1] if one.client.is_password_old]
-        show(text_lines([f"Old password: {'; '.join(used) or 'not used lately'}"]))
+        show(text_lines([f"Old password: {'; '.join(used) or 'still valid, but not used recently'}"]))
 
 
 def _has_old_password(client: BlockingClient, name: str) -> bool:
@@ -211,7 +234,9 @@ def _revoke(line: Parsed, settings: Settings) -> None:
     settings.change_auth(lambda client: client.user_revoke(name, role), f"Role {role} is revoked from user {name}")
 
 
-INTERACTIVE = Flag("interactive", "Ask for the password. With =false, it is a line of the standard input.", True)
+INTERACTIVE = Flag(
+    "interactive", "Prompt for the password. With =false, read it from one line of standard input.", True
+)
 
 user = Group(
     "user",
@@ -223,15 +248,16 @@ user = Group(
             _add,
             usage="<name>[:<password>] [flags]",
             text="""
-            Add a user. It may do nothing until it has a role.
+            Add a user. It has no permissions until it is granted a role.
 
-            With --namespace, it may read and write the keys below that prefix, by a role of its name. Its profile puts
-            the prefix before every key, so its programs need not know it.
+            With --namespace, the user may read and write the keys below that prefix, through a role named after the
+            user. Its profile adds the prefix to every key, so its programs need not know the prefix.
 
-            --quota bounds a team's current keys, and --write-bytes their history. Without that limit, one team can cut
-            the history of all others short. 'coord user limit' changes it, and has further limits.
+            --quota limits the size of a team's current keys, and --write-bytes how fast their history grows. Without
+            --write-bytes, one team can force early compactions, which shorten the history for everyone. 'coord user
+            limit' changes that limit, and sets others.
 
-            Without a password, the user can only log in with a certificate of this name.
+            Without a password, the user can only log in with a certificate whose common name is the user's name.
             """,
             examples="""
             coord user add alice
@@ -242,14 +268,39 @@ user = Group(
             flags=(
                 INTERACTIVE,
                 Flag("new-user-password", "The password of the new user.", "", text_value, "PASSWORD"),
-                Flag("no-password", "The user has no password."),
-                Flag("prefix", "Let it read and write these keys, by a role of its name.", (), list_value, "PREFIX,…"),
-                Flag("read-prefix", "Let it read these keys, by the same role.", (), list_value, "PREFIX,…"),
-                Flag("quota", "Limit the bytes below its namespace or prefix, such as 100Mi.", "", text_value, "SIZE"),
-                Flag("write-bytes", "Limit the bytes that it writes a second, such as 16Ki.", "", text_value, "SIZE"),
+                Flag("no-password", "Create the user without a password. It can then log in only with a certificate."),
+                Flag(
+                    "prefix",
+                    "Allow the user to read and write keys with these prefixes, through a role named after the user.",
+                    (),
+                    list_value,
+                    "PREFIX,…",
+                ),
+                Flag(
+                    "read-prefix",
+                    "Allow the user to read keys with these prefixes, through a role named after the user.",
+                    (),
+                    list_value,
+                    "PREFIX,…",
+                ),
+                Flag(
+                    "quota",
+                    "Set a size quota on the user's namespace or prefix, such as 100Mi.",
+                    "",
+                    text_value,
+                    "SIZE",
+                ),
+                Flag(
+                    "write-bytes",
+                    "Limit the bytes that the user may write per second, such as 16Ki.",
+                    "",
+                    text_value,
+                    "SIZE",
+                ),
                 Flag(
                     "save-profile",
-                    "Write its profile; - prints it. The password is random unless given.",
+                    "Write a client profile for the user to FILE (- prints it). The password is random unless you "
+                    "give one.",
                     "",
                     text_value,
                     "FILE",
@@ -260,7 +311,7 @@ user = Group(
             "delete",
             _delete,
             usage="<name>",
-            text="Delete a user, and end its logins.",
+            text="Delete a user, and revoke its logins.",
             examples="coord user delete bob",
         ),
         Command(
@@ -269,7 +320,7 @@ user = Group(
             usage="<name> [flags]",
             text="Show the roles of a user, and who still uses its old password or has done so within the last hour.",
             examples="coord user get alice --detail",
-            flags=(Flag("detail", "Show also what each role allows."),),
+            flags=(Flag("detail", "Also show the permissions of each role."),),
         ),
         limit,
         Command("list", _list, usage="", text="List all users.", examples="coord user list"),
@@ -278,9 +329,10 @@ user = Group(
             _password,
             usage="<name> [flags]",
             text="""
-            Set the password of a user. Logins with the old one end.
+            Set the password of a user. Logins made with the old password are revoked.
 
-            To change without a gap, keep the old one until 'coord user get' shows that no program uses it any more.
+            To change a password without downtime, pass --keep-old. Once 'coord user get' shows that no program uses the
+            old password any more, revoke it with --end-old.
             """,
             examples="""
             coord user passwd alice
@@ -290,11 +342,12 @@ user = Group(
             """,
             flags=(
                 INTERACTIVE,
-                Flag("keep-old", "Both passwords are valid, until you end the old one."),
-                Flag("end-old", "End the old password, and set no new one."),
+                Flag("keep-old", "Keep the old password valid too, until you revoke it with --end-old."),
+                Flag("end-old", "Revoke the old password that was kept, without setting a new one."),
                 Flag(
                     "save-profile",
-                    "Write its profile, with a random password; - prints it. Keeps the old.",
+                    "Set a random password, and write the user's client profile to FILE (- prints it). The old "
+                    "password remains valid.",
                     "",
                     text_value,
                     "FILE",
@@ -305,14 +358,14 @@ user = Group(
             "grant-role",
             _grant,
             usage="<name> <role>",
-            text="Give a role to a user.",
+            text="Grant a role to a user.",
             examples="coord user grant-role alice app",
         ),
         Command(
             "revoke-role",
             _revoke,
             usage="<name> <role>",
-            text="Take a role from a user.",
+            text="Revoke a role from a user.",
             examples="coord user revoke-role alice app",
         ),
     ),

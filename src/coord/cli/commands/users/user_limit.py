@@ -18,11 +18,12 @@ from coord.protocol.user_limits import LIMIT_MAX, Limits
 from coord.tools.errors import bad_arguments
 
 _MEANINGS: Final = Limits._fields, (
-    "Requests a second at each member. Renewals and releases do not count.",
-    "Bytes that it writes a second at each member, on the average of a minute.",
-    "Leases in the cluster. Each session has one.",
-    "Watches at each member.",
-    "Connections to each member.",
+    "Maximum requests per second at each member. Renewing or revoking a lease, deleting keys and releasing a lock do "
+"not count.",
+    "Maximum bytes written per second at each member, averaged over a minute.",
+    "Maximum number of leases in the whole cluster. Each session uses one.",
+    "Maximum number of watches at each member.",
+    "Maximum number of connections to each member.",
 )  # fmt: skip
 
 
@@ -40,7 +41,7 @@ def limit_value(line: Parsed, name: str) -> int | None:
         value = 0
     if not 0 < value <= LIMIT_MAX:
         what = "a size from 1 to 1Ti, such as 16Ki" if is_size else f"a whole number from 1 to {LIMIT_MAX}"
-        raise bad_arguments(f"--{flag} takes {what}, not {text!r}", f"'--{flag} none' removes the limit")
+        raise bad_arguments(f"--{flag} must be {what}, but is {text!r}", f"'--{flag} none' removes the limit")
     return value
 
 
@@ -48,7 +49,9 @@ def _limit(line: Parsed, settings: Settings) -> None:
     values = [limit_value(line, name) for name in Limits._fields]
     is_change = any(value is not None for value in values)
     if len(line.words) > 1 or "" in line.words or (is_change and not line.words):
-        raise bad_arguments("user limit takes the name of one user", "for example: coord user limit shop --leases 1000")
+        raise bad_arguments(
+            "user limit requires the name of exactly one user", "for example: coord user limit shop --leases 1000"
+        )
     name = "".join(line.words)
     if not is_change:
         _show(settings, name)
@@ -67,7 +70,7 @@ def _limit(line: Parsed, settings: Settings) -> None:
         )
     show(printer.auth_change(f"Limits of user {name} updated", response))
     if not is_enabled and any(values):
-        show_message("they take effect after 'coord auth enable'")
+        show_message("authentication is off, so the limits take effect only after 'coord auth enable'")
 
 
 def _show(settings: Settings, name: str) -> None:
@@ -75,10 +78,19 @@ def _show(settings: Settings, name: str) -> None:
     with settings.client() as client:
         response = client.limit_use(name)
     found = sorted(response.limits, key=lambda one: one.user)
-    words = [] if found else [f"The user {name} has no limits." if name else "No user that you may see has limits."]
+    words = (
+        []
+        if found
+        else [
+            f"The user {name} has no limits." if name else "None of the users that you are allowed to see has limits."
+        ]
+    )
     if len(found) >= LISTED_MAX:
-        words.append(f"These are the {LISTED_MAX:,} fullest limits: name a user to see all of its own.")
-    words += [f"The use at {member} is missing: {reason}." for member, reason in response.silent.items()]
+        words.append(
+            f"Only the {LISTED_MAX:,} limits that are closest to being reached are shown. Specify a user to see all "
+            "of its limits."
+        )
+    words += [f"The usage at member {member} is not included: {reason}." for member, reason in response.silent.items()]
     rows = list(map(limit_row, found))
     items = [one._asdict() for one in found]
     show(printer.report(Report("limits", LIMIT_HEADER, rows, {"silent": response.silent}, words, items)))
@@ -100,10 +112,11 @@ limit = Command(
     _limit,
     usage="[name] [flags]",
     text="""
-    Set the limits of a user. Without flags, show limits beside their use.
+    Set the limits of a user. Without flags, show the limits and their current usage.
 
-    Above a limit, a request waits in a queue for up to 0.75 s, and is then refused. Renewals and releases never wait.
-    The value 'none' removes a limit, and a limit without a flag stays as it is.
+    A request that exceeds a limit waits in a queue for up to 0.75 s, and is then refused. Requests that renew or revoke
+    a lease, delete keys or release a lock never wait. The value 'none' removes a limit. Limits that you do not specify
+    are unchanged.
     """,
     examples="""
     coord user limit shop --requests 100 --write-bytes 16Ki --leases 200 --watches 200 --connections 100
