@@ -28,8 +28,12 @@ def _leave(line: Parsed, settings: Settings) -> None:
     with file_errors(), cluster_errors():
         progress = read_progress(layout.progress)
         if progress is None and layout.settings.exists():
-            hint = "run 'coord member remove NAME' on another member, and disable this node's service"
-            raise CommandError(f"{layout.settings} is not from 'coord init' or 'coord join'", hint=hint)
+            hint = "run 'coord member remove NAME' on another member, and disable this node's service yourself"
+            raise CommandError(
+                f"cannot use 'coord leave' here, because {layout.settings} was not written by 'coord init' or 'coord "
+                "join'",
+                hint=hint,
+            )
         # Treat the node's config file as ours to remove only if the CA file exists too, because `coord init` and `coord
         # join` write the CA first. The exception is an interrupted `coord leave`, which may already have deleted the
         # CA.
@@ -41,7 +45,8 @@ def _leave(line: Parsed, settings: Settings) -> None:
             return
         if progress is None and "dir" in line.given and not _has_left(layout.data):
             raise CommandError(
-                f"no node is set up in {layout.home}", hint="give the --dir that 'coord init' or 'coord join' had"
+                f"no node is set up in {layout.home}",
+                hint="pass the same --dir as you did to 'coord init' or 'coord join'",
             )
         if progress is not None:
             remove_files(layout, layout.members)
@@ -65,14 +70,15 @@ leave = Command(
     text="""
     Take this host out of its cluster, or undo 'coord init'.
 
-    If this is the last member, the command ends the cluster.
+    If this is the last member, the cluster ceases to exist.
 
-    The cluster removes the member, unless that would cost its quorum. Then the node stops, and its unit, keys and
-    settings are deleted. The data moves into left/ in the data directory, so the host can found or join a cluster
-    again. The last member also keeps the CA there. Backups always stay. After a failure or Ctrl-C, the same command
-    finishes the job. On a copy of a running member's machine, it cleans the copy, and the member stays.
+    The cluster removes the member, unless it would then lose its quorum. Then the node stops, and its unit, keys and
+    settings are deleted. The data moves into left/ in the data directory, so the host can create or join a cluster
+    again. The last member also keeps the CA there. Backups are always kept. After a failure or Ctrl-C, run the same
+    command again to resume. On a clone of a running member's machine, the command cleans up only the clone, and does
+    not remove the member.
 
-    The backup timer and its credentials, backup.env and backup.toml, are not changed. The command names them.
+    The backup timer and its credentials, backup.env and backup.toml, are not changed. The command lists them.
     """,
     examples="""
     coord leave
@@ -80,9 +86,15 @@ leave = Command(
     """,
     flags=(
         *setup.HOST_FLAGS,
-        Flag("delete-data", "Delete the data, also what an earlier run has kept, and the last member's CA."),
         Flag(
-            "force", "Leave also if the cluster does not answer, or loses its quorum. The member is not removed then."
+            "delete-data",
+            "Delete the data instead of keeping it in left/. This includes data kept by earlier runs and, on the "
+            "last member, the CA.",
+        ),
+        Flag(
+            "force",
+            "Leave even if the cluster does not answer or would lose its quorum. In that case, the member is not "
+            "removed from the cluster.",
         ),
     ),
     has_global_flags=False,

@@ -61,10 +61,10 @@ def _why_unusable(name: str, peer_urls: Sequence[str], members: Sequence[Member]
     try:
         member_name(name)
     except ValueError as error:
-        return f"a node cannot be called {name!r}: it needs {error}"
+        return f"{name!r} is not a valid member name: expected {error}"
     if name != name.rstrip():
         # A node strips the blanks from COORD_NAME, and would then not find that name in its list of members.
-        return f"a node cannot be called {name!r}: it needs a name that does not end in a blank"
+        return f"{name!r} is not a valid member name: it must not end with whitespace"
     for other in members:
         # If the URLs are the same too, the cluster refuses the member by itself, with the error that scripts expect.
         if other.name == name.strip() and set(peer_urls) not in (set(other.peer_urls), set(other.given_urls)):
@@ -90,7 +90,10 @@ def _add(line: Parsed, settings: Settings) -> None:
         needs_token = requires_keys(client)
     show(printer.member_add(line.words[0], response))
     if needs_token:
-        show_message("This cluster is from 'coord init': start the new host with 'coord join', after 'coord invite'.")
+        show_message(
+            "This cluster was created by 'coord init': get a token with 'coord invite', and start the new host with "
+            "'coord join'."
+        )
 
 
 def _remove(line: Parsed, settings: Settings) -> None:
@@ -129,7 +132,9 @@ def _promote(line: Parsed, settings: Settings) -> None:
     show(printer.member_promote(chosen, response))
 
 
-_PEER_URLS = Flag("peer-urls", "URLs where other members reach it, comma separated.", (), list_value, "URL,…")
+_PEER_URLS = Flag(
+    "peer-urls", "URLs at which the other members reach this member, comma separated.", (), list_value, "URL,…"
+)
 
 member = Group(
     "member",
@@ -160,14 +165,17 @@ member = Group(
             it has caught up. With --learner it stays a learner until 'coord member promote'. Without that flag, the
             cluster refuses while a voter cannot be reached: remove a dead member first.
 
-            The command refuses a name that a node cannot have, or that another member has. With --learner, or a
-            format that prints no settings, it only warns.
+            The command refuses a name that is invalid or already in use. With --learner, or an output format that
+            prints no settings, it only warns.
             """,
             examples="""
             coord member add n4 --peer-urls=http://10.0.0.4:7380
             coord member add n4 --peer-urls=http://10.0.0.4:7380 --learner
             """,
-            flags=(_PEER_URLS, Flag("learner", "Add it without a vote, until 'coord member promote'.")),
+            flags=(
+                _PEER_URLS,
+                Flag("learner", "Add the member as a learner, which does not vote until 'coord member promote'."),
+            ),
         ),
         Command(
             "remove",
@@ -176,8 +184,8 @@ member = Group(
             text="""
             Remove members from the cluster, all in one step.
 
-            The node of a removed member ends, and its data directory cannot be used again. A leader first transfers
-            the leadership. The cluster refuses if it can reach too few of the members that stay.
+            The node of a removed member exits, and its data directory cannot be used again. If it is the leader, it
+            first transfers the leadership. The cluster refuses if it can reach too few of the remaining members.
             """,
             examples="coord member remove n3",
         ),
@@ -186,9 +194,9 @@ member = Group(
             _update,
             usage="<name or id> --peer-urls=<url>[,…] [flags]",
             text="""
-            Change the peer URLs under which the others reach a member.
+            Change the peer URLs at which the other members reach a member.
 
-            Where the member listens is its own setting, --listen-peer-urls.
+            This does not change where the member listens. Set that with --listen-peer-urls on the member itself.
             """,
             examples="coord member update n3 --peer-urls=http://10.0.0.9:7380",
             flags=(_PEER_URLS,),
@@ -198,7 +206,7 @@ member = Group(
             _promote,
             usage="<name or id> [flags]",
             text="""
-            Give a learner a vote.
+            Promote a learner to a voting member.
 
             The cluster refuses until the learner has caught up with the leader.
             """,

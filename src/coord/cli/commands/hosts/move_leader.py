@@ -31,7 +31,7 @@ move_leader = Command(
     text="""
     Make another member the leader.
 
-    You can ask any endpoint. No write is lost, and clients hardly notice.
+    Any endpoint accepts this command, not only the leader. No write is lost, and clients hardly notice.
     """,
     examples="""
     coord endpoint status --cluster -w table

@@ -22,7 +22,9 @@ def _renumber(line: Parsed, settings: Settings) -> None:
 
     refuse_extra_arguments(line)
     if len(line.texts("member")) > SEEDS_MAX:
-        raise bad_arguments(f"--member takes at most {SEEDS_MAX} addresses", "one is enough")
+        raise bad_arguments(
+            f"--member accepts at most {SEEDS_MAX} addresses", "the address of one other member is enough"
+        )
     with file_errors(), cluster_errors():
         old = existing_host(line, Host)
         seeds = [_seed(word, old.peer_url.port) for word in line.texts("member")]
@@ -58,9 +60,9 @@ renumber = Command(
     text="""
     Give this host's node a new address. Run it on each host whose address has changed.
 
-    It changes coord.toml and root's profile, and starts the node again with a new certificate. The other members know
-    the node by its key, so this needs no quorum. If all hosts have new addresses, name one of them with --member on the
-    others. After a failure or Ctrl-C, the same command finishes the job.
+    The command updates coord.toml and root's profile, and restarts the node with a new certificate. The other members
+    recognize the node by its key, so this needs no quorum. If all hosts have new addresses, pass the new address of one
+    host with --member on each of the others. After a failure or Ctrl-C, run the same command again to resume.
     """,
     examples="""
     coord renumber --address 10.0.1.1
@@ -69,11 +71,15 @@ renumber = Command(
     """,
     flags=(
         Flag(
-            "address", "Where the other hosts reach this one now. Needed if that is not clear.", "", text_value, "HOST"
+            "address",
+            "The new address at which the other hosts reach this one. Required if it cannot be detected.",
+            "",
+            text_value,
+            "HOST",
         ),
         Flag(
             "member",
-            "The new address of another host. Add its port for members, if that differs from this host's.",
+            "The new address of another member's host. Add its peer port if that differs from this host's.",
             (),
             list_value,
             "HOST[:PORT]",

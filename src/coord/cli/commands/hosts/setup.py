@@ -47,7 +47,7 @@ join` set up depend on them."""
 def _init(line: Parsed, settings: Settings) -> None:
     refuse_extra_arguments(line)
     if "from" not in line.given and (flag := next((one.name for one in FILE_FLAGS if one.name in line.given), "")):
-        raise bad_arguments(f"--{flag} needs a backup", "name it with --from")
+        raise bad_arguments(f"--{flag} can only be used when restoring a backup", "specify the backup with --from")
     with file_errors(), cluster_errors():
         setup = _setup(line, "n1", [])
         if line.on("dry-run"):
@@ -75,16 +75,19 @@ def _invite(line: Parsed, settings: Settings) -> None:
     ttl_s = line.seconds("ttl")
     replace = line.text("replace")
     if not 1 <= ttl_s <= _TTL_S_MAX:
-        raise bad_arguments("--ttl takes 1s to 24h")
+        raise bad_arguments("--ttl must be between 1s and 24h")
     if "replace" in line.given and not replace:
-        raise bad_arguments("--replace needs the name of a member", "'coord member list' has the names")
+        raise bad_arguments("--replace needs the name of a member", "'coord member list' shows the names")
     with settings.client(exactly_once=True) as client:
         token = membership.invite(client, settings.tls, ttl_s, replace)
     if settings.is_json:
         show(json.dumps({"name": token.name, "token": token.text(), "expires_at": token.expires_at}).encode() + b"\n")
         return
     within = "an hour" if ttl_s == membership.TOKEN_TTL_S else f"{ttl_s:g} s"
-    show_message(f"Run this on the host that will be {token.name}. It works once, within {within}:")
+    show_message(
+        f"Run this command on the host that will become {token.name}. The token can be used once, and expires in "
+        f"{within}:"
+    )
     show_tokens([token])
 
 
@@ -99,10 +102,10 @@ def _show_files(setup: Setup) -> None:
         setup.layout.profile: render_profile(setup.profile("(the CA)", "(root's certificate)", "(its key)")),
         setup.layout.ca: "(the certificate of the cluster's CA)\n",
         setup.layout.ca_key: "(its key)\n",
-        setup.layout.progress: "(how far this command has come)\n",
+        setup.layout.progress: "(the progress of this command, for resuming it)\n",
     }
     show("\n".join(f"# ==== {path}\n{text}" for path, text in files.items()).encode())
-    show_message("Nothing was checked or changed.")
+    show_message("This was a dry run: nothing was checked or changed.")
 
 
 def _token(line: Parsed) -> Token | None:
@@ -110,7 +113,10 @@ def _token(line: Parsed) -> Token | None:
     layout = layout_of(line)
     has_joined = not line.words and _has_joined(layout)
     if has_joined and _has_data(layout):
-        show_message("This host has joined before, so no token is read. 'coord join -' reads one.")
+        show_message(
+            "This host has already joined a cluster, so no token is needed. To pass one on standard input anyway, "
+            "run 'coord join -'."
+        )
         return None
     token = read_token(line.words, "Token, or Enter to start this member again:" if has_joined else "Token:")
     # A host that has joined before needs no token, even with an empty data directory. That is the case after a backup
@@ -173,7 +179,10 @@ def existing_host(line: Parsed, kind: type[Kind]) -> Kind:
     """
     layout = layout_of(line)
     if not _has_settings(layout):
-        hint = "if they had --dir, give the same here; for a lone volume, see the manual's 'A volume on a new host'"
+        hint = (
+            "if you ran them with --dir, pass the same --dir here; if only the data volume is left, see 'A volume on "
+            "a new host' in the manual"
+        )
         raise CommandError(f"neither 'coord init' nor 'coord join' has set up a node in {layout.home}", hint=hint)
     host = host_of(line, kind, read_file(str(layout.settings)))
     if host.systemd:
@@ -204,7 +213,7 @@ def _new_settings(line: Parsed, layout: Layout, name: str, members: Sequence[Url
     host = address_of(line) or checks.own_address(members)
     port = line.number("port")
     if not 1 <= port <= _PORT_MAX:
-        raise bad_arguments(f"--port takes 1 to {_PORT_MAX}")
+        raise bad_arguments(f"--port must be between 1 and {_PORT_MAX}")
     listen = [checks.listen_host(host, show_message)]
     if "dir" not in line.given and not Url(host, port).is_loopback and listen != [checks.ALL_INTERFACES]:
         listen.append(CLIENT_URL_DEFAULT.host)
@@ -212,10 +221,15 @@ def _new_settings(line: Parsed, layout: Layout, name: str, members: Sequence[Url
     peer_port = line.number("peer-port") or port + 1
     text = render_settings(layout, line.text("name") or name, url, peer_port, listen, _more(line))
     if not all(url.is_tls for url in _load(layout, text).listen_client_urls):
-        raise bad_arguments("listen-client-urls takes only https:// here")
+        raise bad_arguments(
+            "listen-client-urls must have only https:// URLs on a host set up by 'coord init' or 'coord join'"
+        )
     if not line.on("dry-run") and layout.settings.exists() and read_file(str(layout.settings)) != text:
-        hint = "it is never overwritten: move it away, and give your own settings with --set"
-        raise CommandError(f"{layout.settings} exists, and differs from what --dry-run shows", hint=hint)
+        hint = "this command never overwrites the file: move it elsewhere, and pass your own settings with --set"
+        raise CommandError(
+            f"{layout.settings} already exists, and differs from what this command would write (see --dry-run)",
+            hint=hint,
+        )
     return text
 
 
@@ -228,12 +242,16 @@ def _kept_settings(line: Parsed, layout: Layout) -> str:
     for flag, value in (("address", url.host), ("port", url.port), ("peer-port", peer.port), ("name", config.name)):
         if (given.get(flag) or value) != value:
             hint = (
-                f"leave out --{flag}; 'coord renumber' changes the address; to begin anew, remove the member if it "
-                f"has joined, stop it, and move {layout.home} and {config.data_dir} away"
+                f"leave out --{flag}; to change the address, use 'coord renumber'; to start over, remove the member if "
+                f"it has joined, stop its node, and move {layout.home} and {config.data_dir} elsewhere"
             )
-            raise CommandError(f"{layout.settings} has the {flag} {value}, and is never overwritten", hint=hint)
+            raise CommandError(
+                f"--{flag} conflicts with {layout.settings}, which already has the {flag} {value} and is never "
+                "overwritten",
+                hint=hint,
+            )
     if _load(layout, text, _more(line)) != config:
-        report_ignored([f"--set has no effect, because {layout.settings} exists: edit that file"])
+        report_ignored([f"--set has no effect, because {layout.settings} already exists: edit that file instead"])
     return text
 
 
@@ -248,37 +266,55 @@ def _more(line: Parsed) -> dict[str, str]:
     for item in filter(None, re.split(r",(?=[a-z-]+=)", ",".join(line.texts("set")))):
         name, equals, value = item.partition("=")
         if not equals or not re.fullmatch("[a-z-]+", name):
-            raise bad_arguments(f"--set takes NAME=VALUE, not {item}", "for example: --set election-timeout=5s")
+            raise bad_arguments(f"--set expects NAME=VALUE, but got {item}", "for example: --set election-timeout=5s")
         if name in _FIXED:
-            raise bad_arguments(f"--set cannot change {name}", "the setup depends on it; edit coord.toml afterwards")
+            raise bad_arguments(
+                f"--set cannot change {name}",
+                "the setup depends on this setting; to change it, edit coord.toml after the setup",
+            )
         found[name] = value
     return found
 
 
 _WAIT: Final = Flag(
     "wait",
-    "How long each step may wait for the node or the cluster. The time begins anew while data arrives.",
+    "How long each step may wait for the node or the cluster. The timeout restarts whenever data arrives.",
     300.0,
     duration_value,
     "DURATION",
 )
-HOST_FLAGS: Final = (Flag("dir", "The --dir that 'coord init' or 'coord join' had.", "", text_value, "DIR"), _WAIT)
+HOST_FLAGS: Final = (
+    Flag(
+        "dir",
+        "The node's directory, if it was set up with --dir by 'coord init' or 'coord join'.",
+        "",
+        text_value,
+        "DIR",
+    ),
+    _WAIT,
+)
 """The flags shared by all commands that act on a host that `coord init` or `coord join` has set up."""
 _FLAGS: Final = (
-    Flag("address", "Where the other hosts reach this one. Needed if that is not clear.", "", text_value, "HOST"),
+    Flag(
+        "address",
+        "The address at which the other hosts reach this one. Required if it cannot be detected.",
+        "",
+        text_value,
+        "HOST",
+    ),
     Flag("port", "The port for clients.", CLIENT_URL_DEFAULT.port, int_value, "PORT"),
-    Flag("peer-port", "The port for members. By default, it is the next one.", 0, int_value, "PORT"),
+    Flag("peer-port", "The port for traffic between members. The default is --port plus 1.", 0, int_value, "PORT"),
     Flag("name", "The name of this member, instead of n1, n2 and so on.", "", text_value, "NAME"),
     Flag(
         "dir",
-        "Keep everything in this directory, and run the node in the foreground. It needs neither root nor systemd.",
+        "Keep everything in this directory, and run the node in the foreground. This needs neither root nor systemd.",
         "",
         text_value,
         "DIR",
     ),
     Flag("set", "A setting of 'coord serve' for this host. Repeat it for several.", (), list_value, "NAME=VALUE"),
     _WAIT,
-    Flag("dry-run", "Print the files, and change nothing."),
+    Flag("dry-run", "Print the files that would be written, and change nothing."),
 )
 
 init = Command(
@@ -286,14 +322,14 @@ init = Command(
     _init,
     usage="[flags]",
     text="""
-    Found a cluster on this host, and print the commands for two more.
+    Create a cluster on this host, and print the commands with which two more hosts join it.
 
     The node runs under systemd, with TLS, authentication, daily backups and compaction. Its files are in /etc/coord.
-    After a failure or Ctrl-C, the same command finishes the job. It overwrites no data and no edited file.
+    After a failure or Ctrl-C, run the same command again to resume. It never overwrites data or edited files.
 
     With --from, the cluster begins with the keys, leases, users and roles in a backup of coord or etcd. Its revision
-    jumps far ahead. Authentication is on, also if it was off in the backup. With --ca, the profiles of the
-    backup's users stay valid. A host that is set up already needs an empty data directory, and keeps its CA.
+    jumps far ahead. Authentication is enabled even if it was off in the backup. With --ca, the profiles of the backup's
+    users stay valid. A host that is already set up needs an empty data directory, and keeps its CA.
     """,
     examples="""
     coord init --address 10.0.0.1
@@ -303,7 +339,13 @@ init = Command(
     """,
     flags=(
         *_FLAGS,
-        Flag("from", "A backup of coord or etcd to begin with, or - for standard input.", "", text_value, "FILE|URL"),
+        Flag(
+            "from",
+            "Create the cluster from this backup of coord or etcd. Pass - to read the backup from standard input.",
+            "",
+            text_value,
+            "FILE|URL",
+        ),
         Flag("ca", "The directory with a saved CA, to use instead of a new one.", "", text_value, "DIR"),
         *FILE_FLAGS,
     ),
@@ -314,11 +356,11 @@ join = Command(
     _join,
     usage="[<token> | -] [flags]",
     text="""
-    Make this host a member, with a token of 'coord init' or 'coord invite'.
+    Make this host a member, using a token from 'coord init' or 'coord invite'.
 
-    The host is set up as by 'coord init'. It copies the data, and then gets its vote. After a failure or Ctrl-C, the
-    same command finishes the job. Without an argument, the token comes from standard input, where the host's other
-    users cannot see it. Line breaks, spaces and quoting marks in a token do no harm.
+    The host is set up as by 'coord init'. It copies the data as a learner, and then becomes a voter. After a failure or
+    Ctrl-C, run the same command again to resume. Without an argument, the token comes from standard input, where the
+    host's other users cannot see it. Line breaks, spaces and quoting marks in a token are ignored.
     """,
     examples="""
     coord join TOKEN --address 10.0.0.2
@@ -333,17 +375,17 @@ invite = Command(
     _invite,
     usage="[flags]",
     text="""
-    Print the command by which one more host joins the cluster.
+    Create a join token, and print the command with which one more host joins the cluster.
 
-    It needs the role root, and a majority of the members. The token works once. Whoever has it can become a member, and
-    so read and change everything. An unused token ends when the member whose profile made it is removed.
+    This needs the role root and a quorum. The token can be used once. Whoever has it can become a member, and so read
+    and change everything. An unused token is revoked when the member whose profile was used to create it is removed.
     """,
     examples="""
     coord invite
     coord invite --replace n2      # n2 is removed when the new host joins
     """,
     flags=(
-        Flag("replace", "The dead member whose place and name the new host takes.", "", text_value, "NAME"),
+        Flag("replace", "The dead member to replace. The new host takes over its name.", "", text_value, "NAME"),
         Flag("ttl", "How long the token is valid.", membership.TOKEN_TTL_S, duration_value, "DURATION"),
     ),
 )

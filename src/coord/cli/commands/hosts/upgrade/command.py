@@ -43,14 +43,17 @@ CHANGE_TIMEOUT_S: Final = 1800.0
 before the version is raised, the members compare all their data while they keep serving clients."""
 PROPAGATION_TIMEOUT_S: Final = 60.0
 """How long to wait, after the cluster version has changed, for every member to record it in its data directory."""
-_MORE: Final = "'coord upgrade status' shows what each member waits for"
+_MORE: Final = "'coord upgrade status' shows what each member is waiting for"
 
 
 def release_value(text: str) -> str:
     """Parse a release number such as `0.1` or `0.1.0`. Raises `ValueError` unless this version of coord knows it."""
     release = text.strip().removeprefix("v")
     if not release[:1].isdigit() or "." not in release or not known_by(release):
-        raise ValueError(f"coord knows the releases {RELEASES[OLDEST]} to {__version__}; a later one checks for itself")
+        raise ValueError(
+            f"expected a release from {RELEASES[OLDEST]} to {__version__}; for a later release, run the 'coord' "
+            "command of that release"
+        )
     return release
 
 
@@ -94,7 +97,7 @@ def _check(line: Parsed, settings: Settings) -> None:
         found += check_config_file(path)
     left = to_replace(view, goal)
     may = f"coord {goal.release} may be installed on {left[0]} now" if left else f"all run coord {goal.release}"
-    words = [] if found else [f"nothing is in the way: {may}"]
+    words = [] if found else [f"no problems found: {may}"]
     rows = [(one.member, one.problem, one.remedy) for one in found]
     summary = {"ready": not found}
     show(printer.report(Report("findings", ("member", "problem", "remedy"), rows, summary, words)))
@@ -109,7 +112,7 @@ def check_config_file(path: str) -> list[Finding]:
     try:
         load({"config-file": path}, {}, read_file)
     except ConfigError as error:
-        remedy = f"correct it before coord {__version__} is installed there"
+        remedy = f"fix this setting before you install coord {__version__} on that host"
         return [Finding(path, problem, remedy) for problem in str(error).splitlines()]
     return []
 
@@ -137,15 +140,18 @@ def _change(settings: Settings, wanted: int, release: str = "") -> None:
         current = view.cluster_version
         version = max(current - 1, OLDEST) if wanted < 0 else wanted
         if version > current:
-            raise CommandError(f"the cluster version is only {current}", hint="'coord upgrade finish' raises it")
+            raise CommandError(
+                f"cannot lower the cluster version to {version}, because it is only {current}",
+                hint="'coord upgrade finish' raises it",
+            )
         if not wanted and any(status.known_version > current for _, status in view.answers):
-            show_message("the members compare what they hold first: a minute for some 500 000 keys")
+            show_message("the members compare their data first, which takes about a minute per 500 000 keys")
         dropped = _dropped(client, version, current) if wanted else []
         if version != current:
             _refuse_large_values(settings, view, version, current)
             version = _set(client, version, current)
         for what, command in dropped:
-            show_message(f"{what} dropped; after the next upgrade, run: {command}")
+            show_message(f"{what} dropped; to undo that after the next upgrade, run: {command}")
         view = _wait_for_version(client, version)
         if wanted:
             # Search once more for values that are too large for the older release. Clients could still write such
@@ -167,7 +173,10 @@ def _dropped(client: BlockingClient, version: int, current: int) -> list[tuple[s
         found += [("the limits of a user are", command) for command in limit_commands(client)]
     if REGISTERED_KEYS.is_on(current) and not REGISTERED_KEYS.is_on(version) and keys.requires_keys(client):
         _refuse_during_rotation(client)
-        what = "a removed host can be root again, because all registered keys, also those of users, are"
+        what = (
+            "a removed host can log in as root again, because all registered certificate keys, including those of "
+            "users, are"
+        )
         found.append((what, "coord cert require"))
     return found
 
@@ -178,8 +187,13 @@ def _refuse_during_rotation(client: BlockingClient) -> None:
     A lower version drops the cluster's list of accepted public keys, without which the rotation cannot be finished.
     """
     if rotation.settled(client, PROPAGATION_TIMEOUT_S).phase is not Phase.DONE:
-        text = "the CA is being replaced, and a lower version cannot finish that"
-        raise CommandError(text, hint="'coord ca rotate' says how to end the old CA; then run this again")
+        text = (
+            "cannot lower the cluster version during a CA rotation, because the lower version could not finish the "
+            "rotation"
+        )
+        raise CommandError(
+            text, hint="finish the rotation first ('coord ca rotate' shows how), then repeat this command"
+        )
 
 
 def _large_values(settings: Settings, view: ClusterView, release: str) -> Finding | None:
@@ -233,21 +247,28 @@ def _wait_for_version(client: BlockingClient, version: int) -> ClusterView:
         if not late:
             return view
         if wait.is_over:
-            raise CommandError(f"the cluster version is {version}, but not yet on {', '.join(late)}", hint=_MORE)
+            raise CommandError(
+                f"the cluster version is now {version}, but these members have not recorded it yet: {', '.join(late)}",
+                hint=_MORE,
+            )
         wait.pause()
 
 
 def _finished(version: int) -> str:
     """Return the sentence that tells the user what finishing the upgrade to cluster `version` means."""
     if version == OLDEST:
-        return "nothing is new"
+        return "the cluster still uses the oldest data formats, so no new features were enabled"
     first = RELEASES.get(version, "of this version")
-    return f"releases before coord {first} start on no member now, until 'coord upgrade lower'"
+    return f"members can no longer run releases before coord {first}, unless you first run 'coord upgrade lower'"
 
 
 def _lowered(view: ClusterView, release: str) -> str:
     soon_s = view.leader.rises_in_s if view.leader else -1
-    until = f"; if none does, the cluster version rises again in {rough_duration(soon_s)}" if soon_s >= 0 else ""
+    until = (
+        f"; if no member is downgraded, the cluster version is raised again automatically in {rough_duration(soon_s)}"
+        if soon_s >= 0
+        else ""
+    )
     return f"every member can run coord {release} again{until}"
 
 
@@ -261,16 +282,21 @@ def _version_line(version: int) -> str:
 
 def _no_words(line: Parsed) -> None:
     if line.words:
-        raise bad_arguments(f"{line.words[0]} is no argument of this command", "a release is given by --to")
+        raise bad_arguments(f"this command takes no arguments, but got {line.words[0]}", "specify a release with --to")
 
 
 _TO: Final = Flag(
-    "to", "Release to go to, such as 0.1. Without this flag it is the newest.", "", release_value, "VERSION"
+    "to",
+    "The target release, such as 0.1. The default is the newest that a member or this command runs.",
+    "",
+    release_value,
+    "VERSION",
 )
 
 upgrade = Group(
     "upgrade",
-    text="Upgrade a running cluster to another release or go back, one node at a time, while clients go on working.",
+    text="Upgrade a running cluster to another release or downgrade it, one node at a time, while clients keep "
+    "working.",
     commands=(
         Command(
             "status",
@@ -280,7 +306,7 @@ upgrade = Group(
             Show the state of an upgrade, and the next step.
 
             The fields of a line are: name, ID, endpoint, release, and what the member waits for. Without --to the
-            target is the newest release that a member or this command has. The exit status is 0 if nothing is left to
+            target is the newest release that a member or this command runs. The exit status is 0 if nothing is left to
             do, else 1.
             """,
             examples="""
@@ -294,10 +320,10 @@ upgrade = Group(
             _check,
             usage="[flags]",
             text="""
-            Check whether the next node can be replaced now.
+            Check whether it is safe to install the target release on the next node now.
 
             Each line is a problem: the member, what is wrong, what to do. All members must answer, have caught up and
-            have the same data, and no alarm may be on. With --config-file, this release must also know all settings
+            have the same data, and no alarm may be active. With --config-file, this release must also know all settings
             in that file. The exit status is 0 if there is no problem, else 1.
             """,
             examples="""
@@ -324,10 +350,10 @@ upgrade = Group(
             Finish an upgrade, once all members run the new release.
 
             The members first compare their data. Then they start to use the formats of the new release, and the old
-            release can no longer start on their data directories; 'coord upgrade lower' takes this back. An upgrade
-            also finishes by itself after a day: see --finish-upgrade-after of 'coord serve'. The exit status is 0
-            when every member is done, and 1 if the cluster refuses. Releases 0.3 and 0.4 have the same formats, so
-            there is nothing to finish between them.
+            release can no longer start on their data directories; 'coord upgrade lower' undoes this. An upgrade also
+            finishes by itself after a day: see --finish-upgrade-after of 'coord serve'. The exit status is 0 when every
+            member is done, and 1 if the cluster refuses. Releases 0.3 and 0.4 have the same formats, so there is
+            nothing to finish between them.
             """,
             examples="coord upgrade finish",
         ),
@@ -336,18 +362,18 @@ upgrade = Group(
             _lower,
             usage="[flags]",
             text="""
-            Take 'coord upgrade finish' back, so that the old release can be installed again.
+            Undo 'coord upgrade finish', so that the old release can be installed again.
 
             Quotas, limits of users and registered keys are dropped, and the command prints how to set them again.
 
-            For a release before 0.3, the command reads all data and refuses values above 3 MiB.
-            The exit status is 0 when every data directory is ready for the old release, and 1 if the cluster refuses.
+            For a release before 0.3, the command reads all data, and fails if a value is larger than 3 MiB. The exit
+            status is 0 when every data directory is ready for the old release, and 1 if the cluster refuses.
             """,
             examples="coord upgrade lower --to 0.1",
             flags=(
                 Flag(
                     "to",
-                    "Release to go back to, such as 0.1. Without this flag the cluster version falls by one.",
+                    "The release to downgrade to, such as 0.1. By default, the cluster version is lowered by one.",
                     "",
                     release_value,
                     "VERSION",

@@ -34,7 +34,7 @@ class _LargeValues:
             if len(stored) <= WRITE_BYTES_SAFE_FOR_0_2:
                 continue
             if name != RECORDS:
-                self._add(f"a row of its {name}")
+                self._add(f"a row of the internal table {name}")
                 continue
             key, _, revision, _, _, value = decode_trusted(stored[CHECKSUM_BYTES:])
             if len(key) + len(value) > WRITE_BYTES_SAFE_FOR_0_2:
@@ -57,5 +57,7 @@ def find_large_values(settings: Settings, release: str) -> Finding | None:
         return None
     more = f" and {found.count - _NAMES_MAX} more" if found.count > _NAMES_MAX else ""
     problem = f"has values above {WRITE_BYTES_SAFE_FOR_0_2 // MIB} MiB, which are too large for coord {release}"
-    remedy = "save a backup, delete or shorten them, then run 'coord compact --physical' with the newest revision"
+    remedy = (
+        "save a backup, delete or shorten these values, then run 'coord compact --physical' with the newest revision"
+    )
     return Finding(CLUSTER, f"{problem}: {', '.join(found.names)}{more}", remedy)

@@ -102,7 +102,10 @@ def _why_not(endpoints: Sequence[str], asked: Mapping[str, StatusResponse | str]
     """Return why a member did not answer at its own endpoints."""
     if not endpoints:
         return "it never started"
-    return next((status for one in endpoints if isinstance(status := asked[one], str)), "another member answers there")
+    return next(
+        (status for one in endpoints if isinstance(status := asked[one], str)),
+        "a different member answers at that address",
+    )
 
 
 def _members(client: BlockingClient) -> list[Member]:

@@ -78,7 +78,7 @@ def waits_for(found: MemberStatus, view: ClusterView, goal: Goal) -> str:
     """Return what a member still needs in this upgrade, such as a release or a leader. Empty if it is done."""
     status = found.status
     if status is None:
-        return f"its start: {found.why}"
+        return f"its node to start: {found.why}"
     if release := needed_by(status, view):
         return f"coord {release}"
     if not status.leader_id:
@@ -86,7 +86,7 @@ def waits_for(found: MemberStatus, view: ClusterView, goal: Goal) -> str:
     if goal.is_below(view.cluster_version):
         return "'coord upgrade lower'"
     if is_version_unrecorded(status, view):
-        return f"space on its disk, to note cluster version {view.cluster_version}"
+        return f"free disk space, to record cluster version {view.cluster_version}"
     if not goal.is_met_by(status):
         return f"coord {goal.release}"
     if status.known_version > view.cluster_version:
@@ -104,28 +104,36 @@ def next_step(view: ClusterView, goal: Goal) -> tuple[str, bool]:
         # A member whose release is too old must be upgraded first, as nothing else can help it: no leader can reach it,
         # and the cluster version cannot be lowered without it.
         if release := needed_by(status, view):
-            return f"install coord {release} on {found.name} at once: the others refuse coord {status.version}", False
+            return (
+                f"install coord {release} on {found.name} now: the other members refuse its release, coord "
+                f"{status.version}",
+                False,
+            )
     if view.leader is None:
-        return "wait for a leader; 'coord endpoint status --cluster' shows what each member says", False
+        return "wait for a leader; 'coord endpoint status --cluster' shows the state of each member", False
     if goal.is_below(view.cluster_version):
         return f"'coord upgrade lower --to {goal.release}', then install coord {goal.release} node by node", False
     if late := [found.name for found, status in answers if is_version_unrecorded(status, view)]:
         return (
-            f"free space on the disk of {', '.join(late)}, outside the data directory: "
-            f"it is to note cluster version {view.cluster_version}",
+            f"free space on the disk of {', '.join(late)}, outside the data directory: the space is needed to record "
+            f"cluster version {view.cluster_version}",
             False,
         )
     if left := to_replace(view, goal):
         to = f" --to {goal.wanted}" if goal.wanted else ""
         then = f", then on {', '.join(left[1:])}" if left[1:] else ""
-        return f"install coord {goal.release} on {left[0]}{then}; 'coord upgrade check{to}' tells when", False
+        return (
+            f"install coord {goal.release} on {left[0]}{then}; before each one, run 'coord upgrade check{to}' to see "
+            "whether it is safe",
+            False,
+        )
     releases = " and ".join(sorted({status.version for _, status in answers}, key=numbers_of))
     known = min(status.known_version for _, status in answers)
     if known > view.cluster_version and not goal.is_below(known):
         if differ := next((error for _, status in answers for error in status.errors if _is_corrupt(error)), ""):
-            return f"'coord upgrade check' shows what is in the way: {differ}", False
+            return f"'coord upgrade check' shows what blocks the upgrade: {differ}", False
         soon_s = view.leader.rises_in_s
-        by_itself = f", or wait: it happens by itself in {rough_duration(soon_s)}" if soon_s >= 0 else ""
+        by_itself = f", or wait: the upgrade finishes automatically in {rough_duration(soon_s)}" if soon_s >= 0 else ""
         return f"'coord upgrade finish', since all run coord {releases}{by_itself}", False
     return f"nothing, all run coord {releases}", True
 
@@ -159,12 +167,12 @@ def findings(
     found += [_of_alarm(names.get(one.member_id, f"{one.member_id:x}"), one.alarm) for one in alarms]
     found += _differing(view, names, hashes)
     if goal.is_below(view.cluster_version):
-        problem = f"has version {view.cluster_version}, which coord {goal.release} does not know"
+        problem = f"has cluster version {view.cluster_version}, which coord {goal.release} does not support"
         found.append(Finding(CLUSTER, problem, f"'coord upgrade lower --to {goal.release}'"))
     for member, status in view.answers:
         if is_version_unrecorded(status, view):
-            problem = f"its data directory does not say yet that the cluster has version {view.cluster_version}"
-            found.append(Finding(member.name, problem, "free space outside that directory, if this lasts"))
+            problem = f"has not recorded cluster version {view.cluster_version} in its data directory yet"
+            found.append(Finding(member.name, problem, "if this persists, free disk space outside the data directory"))
         elif goal.is_below(status.needed_version):
             problem = f"its data directory needs coord {RELEASES.get(status.needed_version, status.version)}"
             found.append(Finding(member.name, problem, f"'coord upgrade lower --to {goal.release}'"))
@@ -178,26 +186,30 @@ def _member_findings(found: MemberStatus, view: ClusterView, lacking: int) -> It
         yield Finding(found.name, found.failure, remedy)
         return
     if not known_by(status.version):
-        problem = f"runs coord {status.version}, and this command is of {__version__}"
-        yield Finding(found.name, problem, "ask with the 'coord' of that release")
+        problem = f"runs coord {status.version}, which this command (coord {__version__}) does not know"
+        yield Finding(found.name, problem, "run this check with the 'coord' command of that release")
     if release := needed_by(status, view):
         yield Finding(
-            found.name, f"is refused by the others, since it runs coord {status.version}", f"install coord {release}"
+            found.name,
+            f"is refused by the other members, because it runs coord {status.version}",
+            f"install coord {release}",
         )
         # The other members refuse this member because its release is too old. Its further problems, such as lag, follow
         # from that, so they are not reported.
         return
     if lacking:
-        yield Finding(found.name, f"lacks {lacking} entries of the log", "wait until it has caught up")
+        yield Finding(found.name, f"is {lacking} log entries behind the leader", "wait until it has caught up")
     if found.member.becomes_voter:
-        yield Finding(found.name, "is being brought up to date, and has no vote yet", "wait until it votes")
+        yield Finding(found.name, "is still catching up as a learner", "wait until it has become a voter")
     if view.leader is not None:
         # Report each error in the member's status, except for two kinds. Alarms and corruption are reported separately.
         # A warning about a client program's certificate is not the member's fault, and lasts for months.
         for error in status.errors:
             if (kind := kind_of(error)) not in (Kind.ALARM, Kind.CORRUPT, Kind.CLIENT_CERTIFICATE):
-                by_hand = "fix that first, or go on after 'coord snapshot save'"
-                yield Finding(found.name, error, by_hand if kind is Kind.BACKUP_FAILED else "wait until that is over")
+                by_hand = "fix the backups first, or take one with 'coord snapshot save' and then continue"
+                yield Finding(
+                    found.name, error, by_hand if kind is Kind.BACKUP_FAILED else "wait until this problem has cleared"
+                )
 
 
 def _removal(view: ClusterView, member_id: int) -> str:
@@ -211,7 +223,7 @@ def _is_corrupt(error: str) -> bool:
 
 def _of_alarm(name: str, alarm: AlarmType) -> Finding:
     if alarm is AlarmType.CORRUPT:
-        remedy = "find out which members are right, replace the others, then 'coord alarm disarm'"
+        remedy = "find out which members have the correct data, replace the others, then run 'coord alarm disarm'"
         return Finding(name, "has the alarm CORRUPT", remedy)
     return Finding(name, f"has the alarm {alarm.name}", "free space outside its data directory, or raise its quota")
 
@@ -223,23 +235,27 @@ def _differing(
     by_member = {}
     for member, hashed in hashes.items():
         if isinstance(hashed, str):
-            yield Finding(names[member], f"does not report its hash ({hashed})", "try again")
+            yield Finding(names[member], f"did not report the hash of its data ({hashed})", "try again")
         else:
             by_member[member] = hashed.hash, hashed.compact_revision
     if len({compact_revision for _, compact_revision in by_member.values()}) > 1:
-        yield Finding(CLUSTER, "is compacted while its members are compared", "try again")
+        yield Finding(CLUSTER, "was compacted while the members' data was being compared", "try again")
         return
     if len(set(by_member.values())) <= 1:
         return
     usual, count = Counter(by_member.values()).most_common(1)[0]
     if 2 * count <= len(by_member):
         everybody = ", ".join(names[member] for member in by_member)
-        yield Finding(everybody, "hold different keys", "find out which is right: 'coord endpoint hashkv --cluster'")
+        yield Finding(
+            everybody,
+            "hold different keys",
+            "find out which member has the correct data: 'coord endpoint hashkv --cluster'",
+        )
         return
     for member, answer in by_member.items():
         if answer != usual:
             remedy = f"replace it: {_removal(view, member)}, then 'coord member add'"
-            yield Finding(names[member], "holds other keys than the others", remedy)
+            yield Finding(names[member], "holds data that differs from that of the majority", remedy)
 
 
 def rough_duration(seconds: int) -> str:
