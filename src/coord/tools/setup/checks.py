@@ -49,20 +49,23 @@ def check_disks(config: ServeConfig) -> None:
     """Check that the node's directories can be created, and that the data disk has enough free space for the WAL."""
     for place in places_of(config):
         if not place.is_absolute():
-            raise bad_arguments(f"{place} is a relative path", "give the whole path")
+            raise bad_arguments(f"{place} is a relative path", "specify an absolute path")
         nearest = next(one for one in (place, *place.parents) if one.exists())
         if not nearest.is_dir() or not os.access(nearest, os.W_OK | os.X_OK):
-            raise CommandError(f"{nearest} is no directory that can be written", hint="check its owner and its mount")
+            raise CommandError(
+                f"{nearest} is not a writable directory",
+                hint="check its owner and permissions, and that it is not mounted read-only",
+            )
         if place == Path(config.data_dir) and (free := shutil.disk_usage(nearest).free) < _FREE_BYTES_MIN:
-            text = f"the disk of {place} has {free // MIB} MiB free, and a node needs {_FREE_BYTES_MIN // MIB} MiB"
-            raise CommandError(text, hint="make room, or choose another place with --set data-dir=DIR")
+            text = f"the disk of {place} has {free // MIB} MiB free, but a node needs {_FREE_BYTES_MIN // MIB} MiB"
+            raise CommandError(text, hint="free up space, or choose another directory with --set data-dir=DIR")
 
 
 def check_clock(ahead_s: float = 0.0) -> None:
     """Check that the clock is set. `ahead_s` is how far it is ahead of the cluster's."""
-    hint = "certificates and logins need the right time: 'timedatectl set-ntp true' sets it"
+    hint = "certificates and logins need the correct time: synchronize the clock with 'timedatectl set-ntp true'"
     if time.gmtime().tm_year < _YEAR_MIN:
-        raise CommandError(f"the clock of this host says {time.strftime('%Y-%m-%d')}", hint=hint)
+        raise CommandError(f"the clock of this host is wrong: it shows {time.strftime('%Y-%m-%d')}", hint=hint)
     if abs(ahead_s) > _CLOCK_SKEW_S_MAX:
         how = "ahead of" if ahead_s > 0 else "behind"
         raise CommandError(f"the clock of this host is {abs(ahead_s):.0f} s {how} the cluster's", hint=hint)
@@ -98,7 +101,10 @@ def holding_ports(config: ServeConfig, held: Sequence[Url] = ()) -> Iterator[Non
                 if error.errno == errno.EADDRNOTAVAIL:
                     check_local(url.host)
                 text = f"cannot listen on port {url.port} of {url.host}: {os.strerror(error.errno or 0)}"
-                hint = "choose another address or port, or stop what uses it ('ss -ltnp') if nobody needs that"
+                hint = (
+                    "choose another address or port, or stop the process that uses the port if it is not needed ('ss "
+                    "-ltnp' shows it)"
+                )
                 raise CommandError(text, hint=hint) from None
         yield
 
@@ -126,8 +132,9 @@ def listen_host(host: str, say: Callable[[str], None]) -> str:
         # Return it, so that `check_local` rejects it later, unless the listen address is overridden.
         return address
     say(
-        f"Warning: {host if host == address else f'{host} is {address}, which'} is no address of this host. That is "
-        "right only behind NAT, so the node listens on all interfaces. If it is a typo, 'coord renumber' corrects it."
+        f"Warning: {host if host == address else f'{host} is {address}, which'} is not an address of this host. "
+        "Assuming that the host is behind NAT, the node will listen on all interfaces. If the address is a typo, "
+        "correct it with 'coord renumber'."
     )
     return ALL_INTERFACES
 
@@ -135,19 +142,24 @@ def listen_host(host: str, say: Callable[[str], None]) -> str:
 def check_local(address: str) -> None:
     """Check that this host can listen at an address."""
     if not _is_local(address):
-        raise CommandError(f"{address} is no address of this host", hint="give --address one that 'ip address' lists")
+        raise CommandError(
+            f"{address} is not an address of this host",
+            hint="set --address to one of the addresses that 'ip address' lists",
+        )
 
 
 def _resolve(host: str) -> str:
     try:
         found = socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
     except OSError as error:
-        raise CommandError(f"{host} has no address: {error.strerror}", hint="give --address an IP address") from None
+        raise CommandError(f"cannot resolve {host}: {error.strerror}", hint="set --address to an IP address") from None
     addresses = [str(one[4][0]) for one in sorted(found)]
     address = min(addresses, key=lambda one: (Url(one, 0).is_loopback, not _is_local(one)))
     if Url(address, 0).is_loopback and not Url(host, 0).is_loopback:
-        hint = "give --address an IP address, or correct /etc/hosts"
-        raise CommandError(f"{host} is {address} here, which no other host can reach", hint=hint)
+        hint = "set --address to an IP address, or correct /etc/hosts"
+        raise CommandError(
+            f"{host} resolves to the loopback address {address} on this host, which no other host can reach", hint=hint
+        )
     return address
 
 
@@ -169,8 +181,8 @@ def own_address(members: Sequence[Url]) -> str:
     """Return the local IP address from which this host reaches `members`, or its only address if there are none."""
     found = sorted(set(_sources_for(members) if members else (str(one.ip) for one in _interfaces())))
     if len(found) != 1:
-        text = f"this host has several addresses: {', '.join(found)}" if found else "this host's address is not clear"
-        raise bad_arguments(text, "say with --address where the other hosts reach this one")
+        text = f"this host has several addresses: {', '.join(found)}" if found else "cannot detect this host's address"
+        raise bad_arguments(text, "use --address to specify the address at which the other hosts reach this one")
     return found[0]
 
 

@@ -46,8 +46,13 @@ def runs_elsewhere(config: ServeConfig) -> bool:
 def refuse_copy(config: ServeConfig) -> None:
     """Raise `CommandError` if this host is a clone, and the real member is running on another host."""
     if runs_elsewhere(config):
-        text = f"{config.name} still runs at {config.advertise_client_urls[0].host}, and this host is a copy of it"
-        hint = "'coord leave' cleans only this copy; to move the member here, first stop that node for good"
+        text = (
+            f"this host is a clone of the member {config.name}, which is still running at "
+            f"{config.advertise_client_urls[0].host}"
+        )
+        hint = (
+            "'coord leave' cleans up only this clone; to move the member here, first stop the original node permanently"
+        )
         raise CommandError(text, hint=hint)
 
 
@@ -58,8 +63,8 @@ def refuse_copied_directory(layout: Layout, config: ServeConfig) -> None:
         if other.home.samefile(layout.home) or not other.progress.exists():
             return
         if load({"config-file": str(other.settings)}, {}, read_file).data_dir == config.data_dir:
-            text = f"{layout.home} is a copy of {other.home}, and its settings name the files there"
-            hint = f"give --dir {other.home} for the original, or correct the paths in {layout.settings}"
+            text = f"{layout.home} is a copy of {other.home}, and its settings still point to the original's files"
+            hint = f"pass --dir {other.home} to use the original, or correct the paths in {layout.settings}"
             raise CommandError(text, hint=hint)
 
 

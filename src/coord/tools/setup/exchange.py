@@ -64,14 +64,16 @@ def request(url: Url, context: ssl.SSLContext, path: str, headers: Mapping[str, 
                 status = response.status
                 body = response.read(MIB)
     except ssl.SSLCertVerificationError as error:
-        raise CommandError(f"{url.authority} has no certificate of the cluster's CA: {error.verify_message}") from None
+        raise CommandError(
+            f"cannot verify the certificate of {url.authority} against the cluster's CA: {error.verify_message}"
+        ) from None
     except (OSError, HTTPException) as error:
         raise NotYetError(f"cannot reach {url.authority}: {getattr(error, 'strerror', None) or error}") from None
     if status == HTTPStatus.OK:
         return body
     lines = [line for line in body.decode(errors="replace").splitlines() if not line.startswith("[+]")]
     may_pass = status in (HTTPStatus.TOO_MANY_REQUESTS, HTTPStatus.SERVICE_UNAVAILABLE)
-    raise (NotYetError if may_pass else CommandError)(f"{url.authority} says: {'; '.join(lines)[:500]}")
+    raise (NotYetError if may_pass else CommandError)(f"{url.authority} answered: {'; '.join(lines)[:500]}")
 
 
 def contact(url: Url, context: ssl.SSLContext, pin: bytes = b"") -> Contact:
@@ -86,7 +88,7 @@ def contact(url: Url, context: ssl.SSLContext, pin: bytes = b"") -> Contact:
         timers_ms = {name: int(ms) for name, ms in page.get("timers_ms", {}).items() if name in TIMERS}
         return Contact(url, parse_url(page["peer_url"]), ca, time.time() - page["time"], timers_ms)
     except (ValueError, TypeError, KeyError, AttributeError, OverflowError, RecursionError):
-        raise CommandError(f"{url.authority} is no node of coord") from None
+        raise CommandError(f"{url.authority} is not a coord node: its answer has an unexpected format") from None
 
 
 def members_in(token: Token) -> list[Url]:
@@ -105,12 +107,18 @@ def find_members(token: Token, say: Callable[[str], None]) -> list[Contact]:
         try:
             member = contact(url, Tls(verify=False).context(), token.ca_pin)
             if ca_pin(member.ca) != token.ca_pin:
-                raise CommandError(f"{url.authority} has another CA than the token names, so it does not get the token")
+                raise CommandError(
+                    f"{url.authority} has a different CA than the one in the join token, so the token was not sent to "
+                    "it"
+                )
             found.append(member)
         except CommandError as error:
             problems.append(error.text)
     if not found:
-        hint = "check that the cluster runs and that its ports are open, or run 'coord invite' on a member that runs"
+        hint = (
+            "check that the cluster is running and that its ports are open, or get a new token with 'coord invite' on "
+            "a running member"
+        )
         raise CommandError("; ".join(problems), hint=hint)
     for problem in problems:
         say(f"Warning: {problem}")

@@ -9,7 +9,7 @@ from collections.abc import Callable
 
 from coord.tools.errors import CommandError
 
-_STOPPED = "the node has stopped before its setup was finished"
+_STOPPED = "the node stopped before its setup was finished"
 
 
 def run_beside(node: Callable[[], None], steps: Callable[[], None], *, keeps_running: bool) -> None:
@@ -45,6 +45,6 @@ def run_beside(node: Callable[[], None], steps: Callable[[], None], *, keeps_run
     finally:
         signal.signal(signal.SIGTERM, before)
     if not outcomes:
-        raise CommandError(_STOPPED, hint="the same command finishes it")
+        raise CommandError(_STOPPED, hint="run the same command again to finish the setup")
     if outcomes[0] is not None:
         raise outcomes[0]

@@ -62,10 +62,16 @@ class Host:
             try:
                 fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
             except BlockingIOError:
-                text = f"another 'coord init', 'coord join' or such a command runs in {self.layout.home}"
-                hint = "let it run, or stop it; 'coord invite' makes more tokens"
+                text = (
+                    "another setup command, such as 'coord init' or 'coord join', is already running in "
+                    f"{self.layout.home}"
+                )
+                hint = "let that command finish, or stop it; if you only need more join tokens, use 'coord invite'"
                 if not self.systemd:
-                    hint = "it may run the node: to restore or to join, stop it first; 'coord invite' makes more tokens"
+                    hint = (
+                        "that command may be running the node: stop it before you restore or join; if you only need "
+                        "more join tokens, use 'coord invite'"
+                    )
                 raise NotYetError(text, hint=hint) from None
             yield
         finally:
@@ -80,7 +86,7 @@ class Host:
 
         def check_stopped() -> None:
             if self.is_running():
-                raise NotYetError(f"a process still uses {self.config.data_dir}: stop it")
+                raise NotYetError(f"a process is still using {self.config.data_dir}: stop that process")
 
         def lock() -> None:
             try:
@@ -146,7 +152,9 @@ class Host:
                     wait.note_progress()
                 if wait.is_over:
                     log = "'journalctl -u coord'" if self.systemd else "the node's log"
-                    hint = f"{log} may say more; the same command goes on from here, and --wait gives it more time"
+                    hint = (
+                        f"check {log} for details; run the same command again to resume, with a longer --wait if needed"
+                    )
                     raise CommandError(f"gave up after {self.wait_s:g} s: {error}", hint=hint) from None
                 if wait.waited_s - reported_s >= _REPORT_S:
                     self.say("Waiting: data is arriving" if reached != reported else f"Waiting: {error}")
@@ -203,7 +211,11 @@ class Host:
     @property
     def how_to_use(self) -> str:
         """A sentence that tells the operator how to run commands as root against this node."""
-        return "root needs no flags here." if self.systemd else f"Use it with COORD_PROFILE={self.layout.profile}"
+        return (
+            "On this host, the system user root can run coord commands without connection flags."
+            if self.systemd
+            else f"To connect to it, set COORD_PROFILE={self.layout.profile}"
+        )
 
 
 def _arriving_files(data: Path) -> dict[Path, tuple[int, int]]:

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from attrs import frozen
 
+from coord import matched_texts
 from coord.client.requests import Request, auth_change
 from coord.client.sync import for_commands
 from coord.errors import ApiError, ClientError, ConnectionFailed, Unimplemented
@@ -16,10 +17,12 @@ if TYPE_CHECKING:
     from coord.client.responses import AuthResponse
     from coord.client.sync.client import BlockingClient
 
-STAYS_OPEN: Final = (
-    "Warning: with its profile or the CA's key, a removed host can still log in as root and pose as a member. "
-    "'coord cert require' ends that."
+_STAYS_OPEN: Final = (
+    "Warning: a {} host can still use its profile or the CA's key to log in as root and pose as a member. "
+    "Run 'coord cert require' to prevent that."
 )
+STAYS_OPEN: Final = _STAYS_OPEN.format("removed")
+STAYS_OPEN_TO_LOST: Final = _STAYS_OPEN.format("lost")
 
 
 @frozen
@@ -61,7 +64,7 @@ def is_key_refused(error: Exception) -> bool:
     This checks the message, because the error's causes are ambiguous: a certificate is also rejected for a wrong clock
     or a different CA.
     """
-    return isinstance(error, ConnectionFailed) and "no certificate with an unregistered key" in str(error)
+    return isinstance(error, ConnectionFailed) and matched_texts.UNREGISTERED_KEY in str(error)
 
 
 def require_keys(client: BlockingClient) -> None:

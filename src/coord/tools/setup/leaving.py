@@ -73,7 +73,7 @@ class Leaving(Host):
             remove_files(self.layout, members, self.layout.settings)
             if self.systemd:
                 _remove_if_empty([self.layout.home, self.layout.members.parent])
-        self.say(f"This host has left, and its keys and settings are gone from {self.layout.home}.")
+        self.say(f"This host has left the cluster, and its keys and settings were removed from {self.layout.home}.")
         report_kept(data, [self.config.backup_dir, self.config.archive_dir], self.say)
         if self.systemd:
             report_backup_timer(self.layout, self.systemd, self.say)
@@ -97,18 +97,21 @@ class Leaving(Host):
                 raise
             self.say(f"Warning: {error}")
             self.say(
-                f"Warning: {name} may still count as a member. Unless it runs on another host, "
-                f"run 'coord member remove {name}' on another member."
+                f"Warning: {name} may still be a member of the cluster. Unless it is running on another host, run "
+                f"'coord member remove {name}' on another member."
             )
             return False
         if outcome is Outcome.LAST:
-            self.say(f"{name} is the last member, so the cluster ends with it")
+            self.say(f"{name} is the last member, so the cluster ceases to exist when it leaves")
         elif outcome is Outcome.COPY:
-            self.say(f"This host is a copy of {name}, which runs elsewhere and stays a member")
+            self.say(f"This host is a clone of {name}, which runs on another host and remains a member")
         elif outcome is Outcome.NOT_JOINED:
-            self.say(f"{name} has not joined. If it was added as a learner, that expires with its token")
+            self.say(
+                f"{name} never finished joining. If it was added as a learner, the cluster removes it when its join "
+                "token expires"
+            )
         else:
-            self.say(f"{name} is no member any more")
+            self.say(f"{name} is no longer a member")
             Wait(_OWN_END_S).until(lambda: not self.is_running())
         return outcome is not Outcome.LAST
 
@@ -160,12 +163,12 @@ def remove_files(layout: Layout, members: Path, *more: Path) -> None:
 def report_kept(data: Path, backups: Iterable[str | Path], say: Callable[[str], None]) -> None:
     """Tell the operator which data, CA keys and backups remain on this host."""
     for kept in sorted((data / LEFT_NAME).glob("*")):
-        say(f"Data of the cluster is kept in {kept}. Delete it when nobody needs it.")
+        say(f"The cluster's data is kept in {kept}. Delete it when it is no longer needed.")
         if (kept / _SAVED / "ca.key").exists():
             say(f"The CA's key is kept in {kept / _SAVED}, because it may be the only copy.")
     for place in map(Path, filter(None, backups)):
         if any(one.name != LOST_AND_FOUND for one in place.glob("*")):
-            say(f"Backups stay in {place}.")
+            say(f"Backups are kept in {place}.")
 
 
 def report_backup_timer(layout: Layout, systemd: Systemd, say: Callable[[str], None]) -> None:
@@ -176,7 +179,7 @@ def report_backup_timer(layout: Layout, systemd: Systemd, say: Callable[[str], N
     if files := [str(layout.home / name) for name in _BACKUP_FILES if (layout.home / name).exists()]:
         say(
             f"The credentials for backups are kept in {' and '.join(files)}, and stay valid. To retire this host, "
-            "delete them, and change the password of the timer's user and the bucket's key."
+            "delete them, and change both the password of the backup timer's user and the bucket's access key."
         )
     if any((systemd.root / place / "systemd/system" / _BACKUP_TIMER).exists() for place in _UNIT_PLACES):
         say(f"{_BACKUP_TIMER} is unchanged. If you have enabled it, run 'systemctl disable --now {_BACKUP_TIMER}'.")

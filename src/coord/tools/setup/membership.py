@@ -73,8 +73,11 @@ def invite(client: BlockingClient, tls: Tls | None, ttl_s: float, replace: str =
     The new member takes the dead member's name, or else `wanted`, or else the first free name among n1, n2 and so on.
     """
     if not client.auth_status().enabled:
-        hint = "they are for clusters from 'coord init', with 'coord auth enable'; others use 'coord member add'"
-        raise CommandError("join tokens need authentication", hint=hint)
+        hint = (
+            "if the cluster was created by 'coord init', run 'coord auth enable'; in other clusters, add members with "
+            "'coord member add'"
+        )
+        raise CommandError("cannot create a join token while authentication is disabled", hint=hint)
     tls = tls or Tls()
     roles = client.role_list().names
     listed = client.member_list()
@@ -144,15 +147,21 @@ def _first_contact(urls: Sequence[Url], context: ssl.SSLContext) -> Contact:
             return contact(url, context)
         except CommandError as error:
             problems.append(error.text)
-    hint = "only nodes with ca-key-file do, as 'coord init' makes them; for others, use 'coord member add'"
-    raise NotYetError(f"no member takes join tokens: {'; '.join(problems)}", hint=hint)
+    hint = (
+        "join tokens need nodes with the setting ca-key-file, which 'coord init' sets; in other clusters, use 'coord "
+        "member add'"
+    )
+    raise NotYetError(f"no member accepts join tokens: {'; '.join(problems)}", hint=hint)
 
 
 def _find_dead(client: BlockingClient, members: Sequence[Member], word: str) -> Member:
     found = find_member(members, word)
     if any(one.id == found.id and one.is_reachable for one in client.overview().members):
-        hint = "only a dead member is replaced: stop its node first, if the others are a majority without it"
-        raise CommandError(f"{found.name} is running", hint=hint)
+        hint = (
+            "only a dead member can be replaced: stop its node first, provided that the other members form a majority "
+            "without it"
+        )
+        raise CommandError(f"cannot replace {found.name}, because it is still running", hint=hint)
     return found
 
 

@@ -26,7 +26,9 @@ def ask_to_stop(data: Path) -> None:
         return
     pid, _, command = holder.partition("\n")
     if command:
-        raise CommandError(f"{data} is in use by process {pid}, which runs '{command}'", hint="wait until it has ended")
+        raise CommandError(
+            f"{data} is in use by process {pid}, which runs '{command}'", hint="wait until that process has exited"
+        )
     # Check that this pid really has the lock file open. A node in a container records a pid from its own namespace,
     # which may be an unrelated process here.
     if pid.isdigit() and _has_open(pid, data / LOCK_NAME):

@@ -65,11 +65,15 @@ def read_progress(path: Path) -> Progress | None:
     except FileNotFoundError:
         return None
     except (ValueError, TypeError):
-        hint = "restore it; a node that is set up already runs without it"
-        raise CommandError(f"{path} is damaged", hint=hint) from None
+        hint = (
+            "restore the file from a copy; only the setup commands need it, so a node that is already set up still runs"
+        )
+        raise CommandError(f"the setup progress file {path} is corrupt", hint=hint) from None
 
 
 def refuse_while_leaving(path: Path) -> None:
     """Raise `CommandError` if `coord leave` has begun to take the host's files away."""
     if (found := read_progress(path)) is not None and found.command == LEAVE:
-        raise CommandError("this host has begun to leave its cluster", hint="'coord leave' finishes that")
+        raise CommandError(
+            "'coord leave' was started on this host, and has not finished", hint="run 'coord leave' again to finish it"
+        )

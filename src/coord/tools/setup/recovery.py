@@ -76,7 +76,7 @@ class Recovery(Host):
         # cluster. That is no reason to refuse.
         if serving and not (self._progress().lost and serving == [self.config.name]):
             hint = f"'coord invite --replace NAME' replaces a dead member, and 'coord invite' adds one. {TO_GIVE_UP}"
-            text = f"nothing was changed, because the cluster still has a quorum: it runs on {', '.join(serving)}"
+            text = f"nothing was changed, because the cluster still has a quorum: it is running on {', '.join(serving)}"
             raise CommandError(text, hint=hint)
 
     def recover(
@@ -97,7 +97,10 @@ class Recovery(Host):
                 if was_running and self.systemd:
                     self.systemd.start()
                 elif was_running:
-                    self.say(f"The node is stopped: 'coord {self._progress().command}' with this --dir starts it.")
+                    self.say(
+                        f"The node is now stopped. To start it again, run 'coord {self._progress().command}' with the "
+                        "same --dir."
+                    )
                 raise
             self.start(lambda: self._invite(show))
 
@@ -122,7 +125,7 @@ class Recovery(Host):
             # may have been serving since.
             dropped = set(self._progress().lost) - {one.name for one in survivor.machine.members.values()}
             if survivor.is_just_made or (survivor.is_alone and dropped):
-                self.say(f"{self.config.name} was recovered already, so its data stay as they are")
+                self.say(f"{self.config.name} was already recovered, so its data is left unchanged")
                 return
             confirm(survivor)
             machine = survivor.machine
@@ -142,13 +145,14 @@ class Recovery(Host):
         with self.client([self.local_url]) as client:
             self.say(f"{self.config.name} serves at {self.url}. {self.how_to_use}")
             if keys.requires_keys(client) is False:
-                self.say(keys.STAYS_OPEN.replace("removed", "lost"))
+                self.say(keys.STAYS_OPEN_TO_LOST)
             present = {one.name for one in self.retry(client.member_list).members}
             if names := [name for name in self._progress().lost if name not in present]:
                 tokens = self.retry(lambda: membership.invite_anew(client, self.root().tls(), names))
                 self.say(
-                    f"Run one of these lines on each other host, for {', '.join(names)} in this order. The host is "
-                    "new, or has an empty data directory. Each works once, within an hour:"
+                    f"The commands below are for {', '.join(names)}, in this order. Run each on a different host, "
+                    "which must be new or have an empty data directory. Each can be used once, and expires in an "
+                    "hour:"
                 )
                 show(tokens)
         # Mark this host's setup as done. If `coord init` or `coord join` left steps unfinished, they concerned the

@@ -74,7 +74,7 @@ class Removal:
                 return Outcome.NOT_JOINED
             if listed or self.progress.command == "init":
                 return Outcome.LAST
-        host.say(f"Checking that the cluster can do without {host.config.name}")
+        host.say(f"Checking that the cluster can keep its quorum without {host.config.name}")
         wait = Wait(host.wait_s)
         while True:
             try:
@@ -106,18 +106,18 @@ class Removal:
                     raise self._costs_quorum(problems[-1]) from None
                 if self._is_open and not isinstance(error, ConnectionFailed):
                     break
-        state = "may not have removed" if self._is_open else "cannot be asked to remove"
+        state = "did not confirm the removal of" if self._is_open else "could not be asked to remove"
         text = f"the cluster {state} {host.config.name}: {'; '.join(problems) or 'this host knows no other member'}"
         hint = (
-            "repeat this when a majority runs; --force leaves without the cluster's answer, "
-            "but the others may need this member for a majority"
+            "try again when a majority of the members is running; --force leaves without the cluster's confirmation, "
+            "but the other members may need this one for a quorum"
         )
         raise (NotYetError if problems else CommandError)(text, hint=hint)
 
     def _costs_quorum(self, why: str) -> NotYetError:
         hint = (
-            "start the members that are down, or first remove those that are lost for good; "
-            "--force leaves in spite of it, and the cluster then stops serving"
+            "start the members that are down, or first remove those that are permanently lost; --force leaves anyway, "
+            "and the cluster then stops serving"
         )
         return NotYetError(f"the cluster would lose its quorum without {self.host.config.name}: {why}", hint=hint)
 
@@ -140,10 +140,13 @@ class Removal:
                 return Outcome.REMOVED
         if learners := [one.name for one in members if one is not own and one.id in running]:
             hint = (
-                "let the learners finish their join, or leave first; "
-                "--force leaves in spite of it, and so ends the cluster"
+                "wait until the learners have finished joining, or run 'coord leave' on them first; --force leaves "
+                "anyway, and the cluster then ceases to exist"
             )
-            raise CommandError(f"{own.name} is the only voter, and {', '.join(learners)} would have none", hint=hint)
+            raise CommandError(
+                f"{own.name} is the only voter, so leaving would strand these learners: {', '.join(learners)}",
+                hint=hint,
+            )
         return Outcome.LAST
 
     def _is_copy(self, own: Member, seen: MemberOverview | None) -> bool:
@@ -154,8 +157,8 @@ class Removal:
         """
         host = self.host
         hint = (
-            "if the member itself has moved here, run 'coord renumber' instead. "
-            "If this is a copy, --force cleans only this host, and spares the member"
+            "if the member itself has moved here, run 'coord renumber' instead. If this host is a clone, --force "
+            "cleans up only this host, and does not remove the member"
         )
         if seen is None or not seen.is_reachable:
             address = host.config.listen_peer_urls[0].host
@@ -164,7 +167,7 @@ class Removal:
             except CommandError as error:
                 if not own.is_learner:
                     raise CommandError(
-                        f"this may be a copy of {own.name}, which is down: {error.text}", hint=hint
+                        f"this host may be a clone of the member {own.name}, which is down: {error.text}", hint=hint
                     ) from None
             return False
         if not host.is_running():
@@ -173,7 +176,10 @@ class Removal:
             try:
                 exchange.request(host.local_url, host.context(), "/readyz/linearizable_read")
             except CommandError as error:
-                text = f"this host may be a copy: {own.name} is ready, but the node here is not ({error.text})"
+                text = (
+                    f"this host may be a clone: the cluster reports {own.name} as ready, but the node on this host is "
+                    f"not ready ({error.text})"
+                )
                 raise NotYetError(text, hint=hint) from None
         return False
 
@@ -185,7 +191,9 @@ class Removal:
         # If this member is the leader, the cluster transfers the leadership before removing it.
         client.member_remove(own.id)
         if voters < _VOTERS_MIN and not own.is_learner:
-            self.host.say("Warning: the cluster now survives the loss of no voter. 'coord invite' adds a host.")
+            self.host.say(
+                "Warning: the cluster can no longer tolerate the failure of any voter. Add a host with 'coord invite'."
+            )
         if stays_open:
             self.host.say(keys.STAYS_OPEN)
 

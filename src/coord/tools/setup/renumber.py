@@ -11,6 +11,7 @@ from typing import Final
 
 from attrs import define, evolve
 
+from coord import matched_texts
 from coord.client.sync.client import BlockingClient
 from coord.config import ServeConfig, Url, read_file
 from coord.config.addresses import parse_url
@@ -27,12 +28,10 @@ from coord.tools.wait import Wait
 
 QUORUM_WAIT_S: Final = 10.0
 """How long to wait for a quorum before assuming that the other hosts are down, or have not been renumbered yet."""
-_NO_QUORUM: Final = " waits for "
-"""The text that appears in the response of `/readyz` when the node cannot reach enough voters for a quorum."""
 _WITHOUT_KEY: Final = (
-    "this host has no registered key, so it needs a quorum of the other members at their known addresses: "
-    "renumber one host at a time. If most have moved for good, stop all nodes, and run 'coord recover' only on the one "
-    "with the newest data"
+    "this host has no registered key, so changing its address needs a quorum of the other members at their known "
+    "addresses: renumber one host at a time. If most hosts have already moved permanently, stop all nodes, and run "
+    "'coord recover' only on the one with the newest data"
 )
 
 
@@ -90,14 +89,14 @@ class Renumbering(Host):
         found = read_progress(self.layout.progress)
         config = self.config
         if found is not None and found.stage is not Stage.DONE:
-            hint = "repeat it at the old address, or begin anew after 'coord leave'"
+            hint = "run that command again at the old address, or run 'coord leave' and start over"
             raise CommandError(f"'coord {found.command}' has not finished on this host", hint=hint)
         if not checks.has_data(config):
             hint = (
-                "mount its disk. Only if its data is lost, and the other members serve, "
-                f"run 'coord leave' and join with 'coord invite --replace {config.name}'"
+                "mount the data disk. Only if the data is lost and the other members are serving, run 'coord leave' "
+                f"and join again with a token from 'coord invite --replace {config.name}'"
             )
-            raise CommandError(f"{config.data_dir} is empty, so this host is no member", hint=hint)
+            raise CommandError(f"{config.data_dir} is empty, so this host has no member to renumber", hint=hint)
         checks.check_clock()
         with checks.holding_ports(config, checks.listen_urls(old.config) if self.is_running() else ()):
             pass
@@ -122,7 +121,7 @@ class Renumbering(Host):
         try:
             before = tomllib.loads(read_file(str(path))).get("endpoints", [])
         except ValueError as error:
-            self.say(f"Warning: {path} stays as it is, because it is no TOML: {error}")
+            self.say(f"Warning: {path} was not updated, because it is not valid TOML: {error}")
             return
         given = before.split(",") if isinstance(before, str) else before
         endpoints = list(dict.fromkeys((*self.endpoints, *(one for one in given if one not in old.endpoints))))
@@ -152,9 +151,9 @@ class Renumbering(Host):
         if Wait(min(QUORUM_WAIT_S, self.wait_s)).until(lambda: not self._lacks_quorum()):
             return True
         self.say(
-            f"{self.config.name} runs at {self.peer_url.host}, and waits for a quorum. Start the other members."
-            f" If they have new addresses too, run 'coord renumber --member {self.peer_url.authority}' on each."
-            " This node then finishes by itself."
+            f"{self.config.name} is running at {self.peer_url.host}, and is waiting for a quorum. Start the other "
+            f"members. If they have new addresses too, run 'coord renumber --member {self.peer_url.authority}' on "
+            "each. This node then completes its address change automatically."
         )
         return not self.systemd and Wait().until(lambda: not self._lacks_quorum())
 
@@ -162,7 +161,7 @@ class Renumbering(Host):
         try:
             super().check_ready()
         except NotYetError as error:
-            return _NO_QUORUM in error.text
+            return matched_texts.WAITS_FOR in error.text
         return False
 
     def _update(self, client: BlockingClient) -> None:
@@ -194,8 +193,8 @@ class Renumbering(Host):
                 client.member_update(own.id, [f"https://{url.authority}" for url in urls])
             except FailedPrecondition as error:
                 text = (
-                    f"the log still has another member at {self.peer_url.authority}: "
-                    "renumber it, or remove it if it is lost for good"
+                    f"the cluster still lists another member at {self.peer_url.authority}: renumber that member, or "
+                    "remove it if it is permanently lost"
                 )
                 raise NotYetError(f"{text} ({error.text})") from None
 
@@ -205,5 +204,5 @@ def _members(client: BlockingClient, *, is_linearizable: bool) -> tuple[Member, 
     listed = client.member_list(linearizable=is_linearizable)
     own = next((one for one in listed.members if one.id == listed.header.member_id), None)
     if own is None:
-        raise NotYetError("the node has not found itself among the members yet")
+        raise NotYetError("the node is not in its own member list yet")
     return own, [one for one in listed.members if one is not own]

@@ -65,7 +65,9 @@ class CaStatus:
     @property
     def why_missing(self) -> str:
         """A message that lists the members in `missing`, each with the reason why it is behind."""
-        return "; ".join(f"{one.name}: {one.problem or 'it has not fetched the CA yet'}" for one in self.missing)
+        return "; ".join(
+            f"{one.name}: {one.problem or 'it has not received the latest CA yet'}" for one in self.missing
+        )
 
 
 def settled(client: BlockingClient, wait_s: float, after: int = -1) -> CaStatus:
@@ -82,7 +84,7 @@ def settled(client: BlockingClient, wait_s: float, after: int = -1) -> CaStatus:
             return status
         if waited_s >= wait_s:
             why = status.why_missing or f"{status.own} has not changed its CA"
-            raise CommandError(f"gave up after {wait_s:g} s: {why}", hint="the same command goes on from here")
+            raise CommandError(f"gave up after {wait_s:g} s: {why}", hint="run the same command again to resume")
         wait.pause()
 
 
@@ -104,5 +106,8 @@ def _status(client: BlockingClient) -> CaStatus:
 
     with suppress(Unimplemented):
         return for_commands.send(client, Request(False, Method.CA_STATUS, [], read))
-    text = "this is for clusters from 'coord init', with coord 0.5 or later on all members"
-    raise CommandError(text, hint="in other clusters, put both CAs into the CA files, and then renew the certificates")
+    text = "this command works only on clusters created by 'coord init', with coord 0.5 or later on all members"
+    raise CommandError(
+        text,
+        hint="in other clusters, put both the old and the new CA into the CA files, and then renew the certificates",
+    )

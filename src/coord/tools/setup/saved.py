@@ -39,7 +39,10 @@ def read_saved_ca(directory: Path) -> tuple[str, str]:
     layout = Layout.within(directory)
     pair = HostFiles(layout.members).current_ca(layout.ca, layout.ca_key)
     if missing := [one for one in pair if not one.is_file()]:
-        hint = "--ca takes a directory with the two files that 'coord init' or 'coord ca rotate' said to save"
+        hint = (
+            "--ca must be a directory with the CA's certificate and key: the two files that 'coord init' or 'coord ca "
+            "rotate' told you to save"
+        )
         raise CommandError(f"{missing[0]} is missing", hint=hint)
     own = read_ca_files(*pair, datetime.now(UTC)).certificate_pem().decode()
     certificates = certificates_in(read_file(str(pair[0])))

@@ -32,7 +32,7 @@ from coord.tools.setup.recovery import serving_members
 from coord.tools.setup.saved import Backup
 from coord.transport.tls.context import certificates_in
 
-_ENDS_CLUSTER: Final = "but that ends the cluster if this is the last member"
+_ENDS_CLUSTER: Final = "but the cluster ceases to exist if this is its last member"
 _VOTERS: Final = 3
 
 
@@ -64,7 +64,7 @@ class Setup(Host):
                 self.start(lambda: self._invite(show))
                 return
             if self._progress.token_sha256:
-                hint = "repeat it with --from; 'coord leave' undoes it"
+                hint = "run it again with --from to finish it, or undo it with 'coord leave'"
                 raise CommandError("'coord init --from' has not finished on this host", hint=hint)
             with self._checked():
                 if self._progress.stage is Stage.BEGUN:
@@ -73,7 +73,7 @@ class Setup(Host):
                     self._write_host_key(new_host_key()[0])
                 self._write_files()
                 self._reach(Stage.WRITTEN)
-            self.say("Founding the cluster, with TLS and authentication")
+            self.say("Creating the cluster, with TLS and authentication")
             # Run the node once with settings that bootstrap the cluster. `initial-cluster-state = "new"` is only ever
             # set in memory, never in a file, so only this process can bootstrap a cluster. Until authentication is
             # enabled, the node requires a certificate from every client.
@@ -107,8 +107,12 @@ class Setup(Host):
         # original CA file, because the CA may have been rotated since the first run. Test for containment, because a
         # file written by an earlier release may also have the CA's issuers.
         if not any("".join(ca[0].split()) in "".join(read_file(str(one)).split()) for one in (own, self.layout.ca)):
-            hint = f"leave out --ca to keep it; 'coord leave' frees this host for another, {_ENDS_CLUSTER}"
-            raise CommandError(f"this host has another CA than that of --ca: {own}", hint=hint)
+            hint = (
+                f"leave out --ca to keep this host's CA; to use the other CA, first run 'coord leave', {_ENDS_CLUSTER}"
+            )
+            raise CommandError(
+                f"the CA given with --ca differs from the one that this host already has in {own}", hint=hint
+            )
 
     def _restore(self, backup: Backup, ca: tuple[str, str] | None) -> None:
         """Restore the backup into the data directory, unless an earlier run did so.
@@ -122,25 +126,33 @@ class Setup(Host):
             if self._progress.command != "init" or self._progress.token_sha256 != backup.sha256:
                 hint = (
                     "to start the node with that data, leave out --from; to go back to the backup, stop all nodes, "
-                    "and move their data away"
+                    "and move their data aside first"
                 )
-                raise CommandError(f"this host is {self.config.name}, with data in {data}", hint=hint)
-            self.say(f"{data} was restored by an earlier run, and stays as it is")
+                raise CommandError(
+                    f"cannot restore the backup: this host is already the member {self.config.name}, with data in "
+                    f"{data}",
+                    hint=hint,
+                )
+            self.say(f"{data} was restored by an earlier run, and is left unchanged")
             if backup.is_pipe:
                 # S42: a pipe has no hash to compare, so the earlier run may have restored another backup.
                 self.say(
-                    "The pipe was not read. If it has another backup, and you want to go back to that one, stop all "
-                    "nodes, move their data away, and repeat this command."
+                    "The backup in the pipe was not read. If it differs from the one that was restored, and you want "
+                    "to go back to it, stop all nodes, move their data aside, and repeat this command."
                 )
             if self._progress.stage is Stage.WRITTEN:
                 self._reach(Stage.MEMBER)
             return
         if is_set_up and (serving := serving_members(self)):
             hint = (
-                f"to go back to the backup, stop all nodes first; after a lost disk, join with a token of "
-                f"'coord invite --replace {self.config.name}'"
+                "to go back to the backup, stop all nodes first; if only this host has lost its disk, join with a "
+                f"token from 'coord invite --replace {self.config.name}'"
             )
-            raise CommandError(f"this host's cluster still has a quorum: it runs on {', '.join(serving)}", hint=hint)
+            raise CommandError(
+                "cannot restore the backup, because this host's cluster still has a quorum: it is running on "
+                f"{', '.join(serving)}",
+                hint=hint,
+            )
         backup.check()
         with self._checked():
             self._progress = Progress("init", token_sha256=backup.sha256)
@@ -153,7 +165,10 @@ class Setup(Host):
             self._write_files()
             self._reach(Stage.WRITTEN)
         if ca is None and not is_set_up:
-            self.say(f"The CA is new. Old profiles need it: 'coord profile refresh FILE --cacert {self.layout.ca}'")
+            self.say(
+                "A new CA was created. Update each existing profile with 'coord profile refresh FILE --cacert "
+                f"{self.layout.ca}'"
+            )
         if not checks.has_data(self.config):
             # Remove the files left by a node that only waited for its cluster and never had data.
             shutil.rmtree(data / "certificates", ignore_errors=True)
@@ -174,10 +189,10 @@ class Setup(Host):
         self.say(f"{self.config.name} serves at {self.url}. {self.how_to_use}")
         ca, key = self.config.ca_files
         self.say(
-            f"Save {ca} and {key} in a safe place, and copy backups to another host. If all hosts are lost, "
-            "'coord init --from BACKUP --ca DIR' needs both."
+            f"Save {ca} and {key} in a safe place, and copy backups to another host. If all hosts are lost, 'coord "
+            "init --from BACKUP --ca DIR' needs both the backup and these CA files."
         )
-        self.say("Run one of these lines on each other host. Each works once, within an hour:")
+        self.say("Run one of these commands on each of the other hosts. Each can be used once, and expires in an hour:")
         show(tokens)
         self._reach(Stage.DONE)
 
@@ -211,16 +226,27 @@ class Setup(Host):
             return
         ca = self.config.ca_files[0]
         if layout.ca.exists() and ca_pin(certificates_in(read_file(str(ca)))) != token.ca_pin:
-            hint = f"'coord leave' takes this host out of that cluster, {_ENDS_CLUSTER}"
-            raise CommandError(f"{ca} is the CA of another cluster than the token's, or was replaced", hint=hint)
+            hint = (
+                "to join with this token, first take this host out of its old cluster with 'coord leave', "
+                f"{_ENDS_CLUSTER}"
+            )
+            raise CommandError(
+                f"{ca} does not match the CA in the join token: it belongs to a different cluster, or the CA has been "
+                "replaced",
+                hint=hint,
+            )
         if not checks.has_data(self.config):
             self._progress = Progress("join", token_sha256=digest, claim=self._progress.claim)
         elif self._progress.stage is not Stage.MEMBER or self._progress.command != "join":
             command = self._progress.command
             hint = (
-                f"'coord {command}' without a token starts it; to join anew, first run 'coord leave', {_ENDS_CLUSTER}"
+                f"to start that member, run 'coord {command}' without a token; to join as a new member, first run "
+                f"'coord leave', {_ENDS_CLUSTER}"
             )
-            raise CommandError(f"this host is {self.config.name}, with data in {self.config.data_dir}", hint=hint)
+            raise CommandError(
+                f"cannot join: this host is already the member {self.config.name}, with data in {self.config.data_dir}",
+                hint=hint,
+            )
 
     def _check_not_removed(self, token: Token | None) -> None:
         """Refuse to resume a join if the cluster has meanwhile removed this host's learner as expired.
@@ -246,9 +272,10 @@ class Setup(Host):
         if is_removed:
             first = "run 'coord leave', and " if checks.has_data(self.config) else ""
             text = (
-                "the cluster no longer accepts this host: it removes the learner of a join that is not finished in time"
+                "the cluster no longer accepts this host: a joining member is removed if it does not finish joining "
+                "in time"
             )
-            raise CommandError(text, hint=f"{first}join with a new token of 'coord invite'")
+            raise CommandError(text, hint=f"{first}join with a new token from 'coord invite'")
 
     def _redeem(self, token: Token) -> None:
         with self._checked():
@@ -257,7 +284,7 @@ class Setup(Host):
             for member in members:
                 checks.check_reachable(member.peer_url)
             self._inherit_timers(members[0])
-            self.say("Showing the token to the cluster")
+            self.say("Sending the join token to the cluster")
             # Save the progress file before using the join token, because it has this host's random secret (`claim`). If
             # the response is lost, a rerun can only use the token again by presenting the same secret.
             self._reach(Stage.BEGUN)
@@ -288,7 +315,7 @@ class Setup(Host):
         timers_ms = self.retry(lambda: exchange.contact(member.url, member.context())).timers_ms
         self.settings = with_values(self.settings, {name: f"{ms}ms" for name, ms in timers_ms.items()})
         self.config = load({"config-file": str(self.layout.settings)}, {}, lambda _: self.settings)
-        self.say(f"Taking {' and '.join(timers_ms)} from {member.url.host}")
+        self.say(f"Copying the settings for {' and '.join(timers_ms)} from {member.url.host}")
 
     def _add(self, token: Token) -> None:
         self.say(
@@ -311,7 +338,7 @@ class Setup(Host):
         self._reach(Stage.DONE)
         self.say(f"{self.config.name} serves at {self.url}, as one of {voters} voters. {self.how_to_use}")
         if voters < _VOTERS:
-            self.say("Join a third host: two voters do not survive the loss of one.")
+            self.say("Join a third host: a cluster of two voters loses its quorum if either one fails.")
 
     # ---- shared by init and join
 
@@ -335,12 +362,12 @@ class Setup(Host):
                 taken += filter(Path.exists, (layout.ca, layout.ca_key, layout.profile))
                 taken += self.systemd.earlier_data() if self.systemd else []
             if taken:
-                hint = f"'coord {command}' overwrites nothing: move that away, if no node needs it"
-                raise CommandError(f"this host has data or keys already: {', '.join(map(str, taken))}", hint=hint)
+                hint = f"'coord {command}' never overwrites data or keys: move them elsewhere, if no node needs them"
+                raise CommandError(f"this host already has data or keys: {', '.join(map(str, taken))}", hint=hint)
             return found if found is not None and found.command == command else Progress(command)
         if found.command != command and not replaces and (command == "init" or found.stage is not Stage.DONE):
-            hint = f"'coord {found.command}' finishes that, and starts the node"
-            raise CommandError(f"this host was set up by 'coord {found.command}'", hint=hint)
+            hint = f"run 'coord {found.command}' instead, which finishes that setup and starts the node"
+            raise CommandError(f"this host was already set up by 'coord {found.command}'", hint=hint)
         return found
 
     @contextmanager
@@ -399,7 +426,7 @@ class Setup(Host):
                 write_atomically(path, text, 0o644)
                 self.say(f"Wrote {path}")
             elif read_file(str(path)) != text:
-                self.say(f"Kept {path}, which differs from what --dry-run shows")
+                self.say(f"Kept the existing {path}, which differs from what this command would write (see --dry-run)")
         if not self.layout.profile.exists():
             write_atomically(self.layout.profile, render_profile(self.root()), 0o600)
             self.say(f"Wrote {self.layout.profile}")
@@ -407,14 +434,17 @@ class Setup(Host):
     def _start_again(self) -> None:
         config = self.config
         if checks.has_data(config):
-            self.say(f"{config.name} is set up already. 'coord invite' makes a token for another host.")
+            self.say(f"{config.name} is already set up. To add another host, create a join token with 'coord invite'.")
         else:
             remedy = (
-                f"mount its disk, or join with a token of 'coord invite --replace {config.name}'; "
-                "if most members have lost their data, run 'coord recover' on one that has it; "
-                "if all have, stop their nodes, and run 'coord init --from BACKUP' on one host"
+                f"mount the data disk, or join with a token from 'coord invite --replace {config.name}'; if most "
+                "members have lost their data, run 'coord recover' on one that still has its data; if all have lost "
+                "it, stop their nodes, and run 'coord init --from BACKUP' on one host"
             )
-            self.say(f"Warning: {config.data_dir} is empty, and this host founds no other cluster: {remedy}")
+            self.say(
+                f"Warning: {config.data_dir} is empty, and this host will not create a new cluster in place of the "
+                f"old one: {remedy}"
+            )
         self._write_files()
         if self.systemd:
             self.start(lambda: self.say(f"{config.name} serves at {self.url}."))

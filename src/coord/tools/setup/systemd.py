@@ -32,13 +32,22 @@ class Systemd:
     def check(self, places: Sequence[Path]) -> None:
         """Check that this process can install a service, and that the service can access coord and the given paths."""
         if not (self.root / "run/systemd/system").is_dir():
-            raise CommandError("systemd does not run on this host", hint="--dir DIR runs the node in the foreground")
+            raise CommandError(
+                "systemd is not running on this host", hint="pass --dir DIR to run the node in the foreground instead"
+            )
         if os.geteuid():
-            raise CommandError("only root can install a service", hint="use sudo, or --dir DIR, which needs no root")
+            raise CommandError(
+                "only root can install a service",
+                hint="use sudo, or pass --dir DIR to run the node in the foreground without root",
+            )
         for path in (Path(sys.prefix), Path(sys.executable), Path(__file__), *places):
             if any(path.resolve().is_relative_to(one) for one in _HIDDEN):
                 hint = f"keep coord, its Python and its data outside {', '.join(_HIDDEN)}"
-                raise CommandError(f"the service could not see {path.resolve()}", hint=hint)
+                raise CommandError(
+                    f"the systemd service would not be able to access {path.resolve()}, because its sandbox hides "
+                    "that path",
+                    hint=hint,
+                )
         from coord.server.start.directories import Host
 
         host = Host(is_service=True, fstab=self.root / "etc/fstab")
@@ -46,7 +55,9 @@ class Systemd:
             # Refuse a mount point whose disk is not mounted yet. Starting the unit would mount the disk, and hide the
             # files written now.
             if point := host.bare_mount_point(place):
-                raise CommandError(f"{host.fstab} has a disk for {point}, which is not mounted", hint="mount it first")
+                raise CommandError(
+                    f"{host.fstab} lists a file system for {point}, but it is not mounted", hint="mount it first"
+                )
 
     def earlier_data(self) -> list[Path]:
         """Return the data directory of an earlier unit that used `DynamicUser`, if it has files.
@@ -131,7 +142,10 @@ class Systemd:
         """Raise `CommandError` if the service has failed and systemd is not going to restart it."""
         state = _run("systemctl", "show", "--property=ActiveState,Job", UNIT).split()
         if "ActiveState=failed" in state and "Job=" in state:
-            raise CommandError("the node has failed", hint="'journalctl -u coord' says why; then repeat this command")
+            raise CommandError(
+                "the node's systemd service has failed",
+                hint="see 'journalctl -u coord' for the cause, fix it, and repeat this command",
+            )
 
 
 def _shipped_unit() -> str:
@@ -154,5 +168,5 @@ def _run(*command: str) -> str:
     done = subprocess.run(command, capture_output=True, text=True, check=False, env=environ, stdin=subprocess.DEVNULL)
     if done.returncode:
         text = f"'{' '.join(command)}' failed: {' '.join(done.stderr.split())}"
-        raise CommandError(text, hint="mend that, and repeat this command")
+        raise CommandError(text, hint="fix the cause, and repeat this command")
     return done.stdout
