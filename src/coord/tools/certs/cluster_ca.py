@@ -143,7 +143,9 @@ def _pair(state: CaState, key_text: str) -> KeyPair:
         for certificate in x509.load_pem_x509_certificates("".join(state.certificates).encode()):
             if key_matches(key, certificate):
                 return KeyPair(certificate, key, state.cross.encode())
-    raise CommandError("the CA's key is damaged, or has no certificate", hint="copy its files from another member")
+    raise CommandError(
+        "the CA's key is corrupt, or has no matching certificate", hint="copy the CA's files from another member"
+    )
 
 
 def _texts(pair: KeyPair) -> tuple[str, str]:

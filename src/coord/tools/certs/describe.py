@@ -73,7 +73,7 @@ def _listed_uses(certificate: x509.Certificate) -> list[x509.ObjectIdentifier]:
 def _issuer(file: CertificateFile, certificate: x509.Certificate) -> str:
     if is_signed(certificate, certificate):
         return "itself"
-    unchecked = "" if file.cas else f" (not checked, because {file.ca_path} is not there)"
+    unchecked = "" if file.cas else f" (not checked, because {file.ca_path} does not exist)"
     return common_name(certificate.issuer) + unchecked
 
 
@@ -87,12 +87,15 @@ def _expiry(certificate: x509.Certificate, now: datetime) -> str:
 def _problems(file: CertificateFile, number: int, now: datetime) -> Iterator[str]:
     certificate = file.certificates[number]
     if certificate.not_valid_after_utc <= now:
-        yield "it has expired"
+        yield "the certificate has expired"
     if certificate.not_valid_before_utc > now:
         begin = certificate.not_valid_before_utc
-        yield f"it is not valid before {begin:%Y-%m-%d %H:%M} UTC, and here it is {now:%Y-%m-%d %H:%M}"
+        yield (
+            f"the certificate is not valid before {begin:%Y-%m-%d %H:%M} UTC, but this host's clock shows "
+            f"{now:%Y-%m-%d %H:%M}"
+        )
     if ExtendedKeyUsageOID.SERVER_AUTH in _listed_uses(certificate) and not names(certificate):
-        yield "it names no host, so clients refuse it as a server's"
+        yield "the certificate lists no host name or IP address, so clients reject it as a server certificate"
     if number:
         return
     if file.key_problem:
@@ -111,8 +114,8 @@ def _problems_of_chain(file: CertificateFile, now: datetime) -> Iterator[str]:
         ca = next((one for one in file.cas if is_signed(certificate, one)), None)
         if ca is not None:
             if ca.not_valid_after_utc <= now:
-                yield f"its CA in {file.ca_path} has expired"
+                yield f"the certificate's CA in {file.ca_path} has expired"
             return
         if following is None or not is_signed(certificate, following):
             break
-    yield f"the CA in {file.ca_path} did not sign it"
+    yield f"the CA in {file.ca_path} did not sign this certificate"

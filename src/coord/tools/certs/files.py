@@ -116,18 +116,18 @@ def read_ca_files(path: Path, key_path: Path, now: datetime) -> KeyPair:
     """Return the CA with this certificate and key. Raises `CommandError` if it cannot sign."""
     directory = path.parent
     if not _exists(path):
-        raise CommandError(f"{directory} has no CA", hint=f"'coord cert ca --dir {directory}' makes one")
+        raise CommandError(f"{directory} has no CA", hint=f"create one with 'coord cert ca --dir {directory}'")
     certificates = read_certificates(path)
     if not _exists(key_path):
         raise CommandError(
             f"{key_path} is missing, and certificates cannot be signed without it",
-            hint="run this where the CA was made",
+            hint="run this command on the machine where the CA was created",
         )
     key = read_key(key_path)
     # During a CA rotation, the file holds both the old and the new CA. Pick the one that matches the key.
     certificate = next((one for one in certificates if key_matches(key, one)), None)
     if certificate is None:
-        raise CommandError(f"{key_path} is not the key of {path}", hint="restore the two that belong together")
+        raise CommandError(f"{key_path} is not the key of {path}", hint="restore the CA's matching certificate and key")
     if not is_ca(certificate):
         raise CommandError(f"{path} is not a CA certificate, and cannot sign others")
     if certificate.not_valid_after_utc <= now:
@@ -157,7 +157,7 @@ def read_certificates(path: Path) -> list[x509.Certificate]:
     except ValueError:
         if flaw := pem_flaw(data):
             raise CommandError(f"{path}: {flaw}") from None
-        what = "a key, and no certificate" if b"PRIVATE KEY-----" in data else "no certificate that can be read"
+        what = "a private key, but no certificate" if b"PRIVATE KEY-----" in data else "no valid certificate"
         raise CommandError(f"{path} holds {what}") from None
 
 
@@ -167,11 +167,13 @@ def read_key(path: Path) -> CertificateIssuerPrivateKeyTypes:
     try:
         return serialization.load_pem_private_key(data, None)  # type: ignore[return-value]
     except TypeError:
-        hint = f"'openssl pkey -in {path} -out FILE' writes it without"
-        raise CommandError(f"the key in {path} has a password", hint=hint) from None
+        hint = f"write an unencrypted copy with 'openssl pkey -in {path} -out FILE'"
+        raise CommandError(
+            f"the key in {path} is protected by a password, which coord does not support", hint=hint
+        ) from None
     except ValueError:
         flaw = pem_flaw(data)
-        raise CommandError(f"{path}: {flaw}" if flaw else f"{path} holds no private key that can be read") from None
+        raise CommandError(f"{path}: {flaw}" if flaw else f"{path} holds no valid private key") from None
 
 
 def load_with_key_and_ca(path: Path, ca_path: Path | None) -> CertificateFile:
@@ -197,7 +199,7 @@ def _key_problem(path: Path, certificate: x509.Certificate) -> str:
             return ""
     except CommandError as failure:
         return failure.text
-    return f"{path} is not its key"
+    return f"the key in {path} does not match this certificate"
 
 
 def _exists(path: Path) -> bool:
@@ -248,13 +250,13 @@ def _claim(path: Path) -> None:
     try:
         os.close(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, _KEY_MODE))
     except FileExistsError:
-        hint = "--force replaces it"
+        hint = "pass --force to overwrite it"
         if path.stem == CA:
             hint += (
-                ", but then the CA's key is lost, and all certificates have to be renewed. "
-                "To keep this CA, name another --dir, or move its files aside"
+                ", but then the CA's key is lost, and all certificates have to be renewed. To keep this CA, specify "
+                "another --dir, or move its files aside"
             )
-        raise CommandError(f"{path} exists already", hint=hint) from None
+        raise CommandError(f"{path} already exists", hint=hint) from None
 
 
 def _stage(path: Path, data: bytes, undo: ExitStack) -> Path:

@@ -34,7 +34,11 @@ def why_refused(path: Path, key_path: Path | None, ca_path: Path | None) -> str:
         if ca_path is None:
             return ""
         as_server = _why_untrusted(*files, as_client=False)
-        return as_server and _why_untrusted(*files, as_client=True) and f"the other side refuses it: {as_server}"
+        return (
+            as_server
+            and _why_untrusted(*files, as_client=True)
+            and f"the certificate is rejected in a test TLS handshake: {as_server}"
+        )
     except ValueError as error:
         return str(error)
 

@@ -104,12 +104,14 @@ def declaration_of(document: Mapping[str, Any], folder: Path, read: Callable[[Pa
     _refuse_unknown(document, ("authentication", "users"), "")
     authentication = document.get("authentication")
     if not isinstance(authentication, bool | None):
-        raise ValueError("authentication: write true or false, without quotes")
+        raise ValueError("authentication: must be true or false, without quotes")
     tables = document.get("users", {})
     if not isinstance(tables, dict) or not all(isinstance(table, dict) for table in tables.values()):
         raise ValueError("users: give each user a table, which begins with a line such as [users.shop]")
     if not document:
-        raise ValueError("it declares nothing: give each user a table, which begins with a line such as [users.shop]")
+        raise ValueError(
+            "the file declares nothing: give each user a table, which begins with a line such as [users.shop]"
+        )
     users: dict[str, User] = {}
     quotas: dict[bytes, QuotaLimits] = {}
     for name, table in tables.items():
@@ -117,7 +119,7 @@ def declaration_of(document: Mapping[str, Any], folder: Path, read: Callable[[Pa
         user = entry.user()
         with entry.named("save-profile"):
             if user.profile and any(user.profile == other.profile for other in users.values()):
-                raise ValueError("another user has the same file: give each its own")
+                raise ValueError("another user's profile is saved to the same file: use a separate file for each user")
         users[name] = user
         entry.add_quota(user, quotas)
     return Declaration(users, quotas, authentication)
@@ -125,7 +127,9 @@ def declaration_of(document: Mapping[str, Any], folder: Path, read: Callable[[Pa
 
 def _document(data: bytes) -> dict[str, Any]:
     if len(data) > FILE_BYTES_MAX:
-        raise ValueError(f"it has more than {FILE_BYTES_MAX // MIB} MiB: name a TOML file with users")
+        raise ValueError(
+            f"the file is larger than the limit of {FILE_BYTES_MAX // MIB} MiB: pass a TOML file that declares users"
+        )
     return parse_toml(decode_text(data))
 
 
@@ -134,14 +138,14 @@ def _refuse_unknown(table: Mapping[str, Any], known: Iterable[str], place: str) 
         if key in known:
             continue
         if key == "password":
-            advice = "put the password into a file, and name that with password-file"
+            advice = "put the password into a file, and set password-file to its path"
         elif close := difflib.get_close_matches(key.lower().replace("_", "-"), list(known), 1):
-            advice = f"is {close[0]} meant?"
+            advice = f"did you mean {close[0]}?"
         elif place and isinstance(value, dict):
-            advice = 'a user has no tables, and a name with a dot needs quotes, as in [users."a.b"]'
+            advice = 'a user cannot contain tables, and a user name with a dot needs quotes, as in [users."a.b"]'
         else:
-            advice = f"the settings here are {', '.join(known)}"
-        raise ValueError(f"{place}{key} is no setting: {advice}")
+            advice = f"the valid settings are {', '.join(known)}"
+        raise ValueError(f"{place}{key} is not a valid setting: {advice}")
 
 
 @frozen
@@ -164,7 +168,10 @@ class _Entry:
 
     def user(self) -> User:
         if "authentication" in self.table:
-            raise ValueError(f"authentication stands in the table {entry_of(self.name)}: move it to the first line")
+            raise ValueError(
+                f"authentication is a top-level setting, but is inside the table {entry_of(self.name)}: move it to "
+                "the first line of the file"
+            )
         _refuse_unknown(self.table, _SETTINGS, f"{entry_of(self.name)}.")
         with self.named():
             check_name("user", self.name)
@@ -183,15 +190,21 @@ class _Entry:
         )
         with self.named():
             if not isinstance(keeps_old, bool):
-                raise ValueError("keep-old-password takes true or false, without quotes")
+                raise ValueError("keep-old-password must be true or false, without quotes")
             if (user.profile or keeps_old) and not user.password:
                 raise ValueError(f"{'save-profile' if user.profile else 'keep-old-password'} needs password-file")
             if self.name == ROOT and any(limits):
-                raise ValueError("the user root has no limits: take them out")
+                raise ValueError("the user root cannot be given limits: remove them")
             if user.grants and self.name in BUILTIN_ROLES:
-                raise ValueError(f"the role {self.name} is built in, so this user can have no prefixes: rename it")
+                raise ValueError(
+                    f"the role {self.name} is built in, so a user of that name cannot be given a namespace or "
+                    "prefixes: rename the user"
+                )
             if user.grants and not user.has_own_role:
-                raise ValueError(f"its prefixes make the role {self.name}: take that out of its roles")
+                raise ValueError(
+                    f"the role {self.name} is generated from this user's prefixes, so it must not be listed in roles: "
+                    "remove it from that list"
+                )
         return user
 
     def add_quota(self, user: User, quotas: dict[bytes, QuotaLimits]) -> None:
@@ -205,7 +218,9 @@ class _Entry:
                 return
             prefix = own[0].encode()
             if quotas.setdefault(prefix, NO_QUOTA) not in (NO_QUOTA, quota) and quota != NO_QUOTA:
-                raise ValueError(f"another user gives {own[0]} another quota: keep one of them")
+                raise ValueError(
+                    f"another user declares a different quota for {own[0]}: keep only one of the two quotas"
+                )
             if quota != NO_QUOTA:
                 quotas[prefix] = quota
 
@@ -215,14 +230,21 @@ class _Entry:
             prefixes = self._texts(setting)
             with self.named(setting):
                 if setting == "namespace" and len(prefixes) > 1:
-                    raise ValueError("a user has one namespace: give further keys with prefix")
+                    raise ValueError(
+                        "a user can have only one namespace: use the setting prefix to grant access to more keys"
+                    )
                 for prefix in prefixes:
                     if len(prefix.encode()) > NAMESPACE_BYTES_MAX:
-                        raise ValueError(f"a prefix has at most {NAMESPACE_BYTES_MAX} bytes")
+                        raise ValueError(f"a prefix must be at most {NAMESPACE_BYTES_MAX} bytes long")
                     if setting == "namespace" and prefix[-1].isalnum():
-                        raise ValueError(f"{prefix} would include the namespaces that begin so: write {prefix}/")
+                        raise ValueError(
+                            f"{prefix} must end with a separator, or it would include every namespace that starts "
+                            f"with {prefix}: use {prefix}/"
+                        )
                     if grants.setdefault(prefix, allows) != allows:
-                        raise ValueError(f"the user may also write {prefix}: keep one of them")
+                        raise ValueError(
+                            f"{prefix} is declared both as read-only and as writable: keep only one of the two"
+                        )
         return grants
 
     def _texts(self, setting: str) -> list[str]:
@@ -234,9 +256,9 @@ class _Entry:
         texts = [part.strip() for part in value.split(",")] if isinstance(value, str) else value
         with self.named(setting):
             if not isinstance(texts, list) or not all(isinstance(text, str) for text in texts):
-                raise ValueError("write a text in quotes, or a list of those")
+                raise ValueError("must be a quoted string, or a list of strings")
             if not all(text and text.isprintable() and text == text.strip() for text in texts):
-                raise ValueError("write printable text that is not empty, and has no space at either end")
+                raise ValueError("must be printable and not empty, with no space at either end")
         return texts
 
     def _number(self, setting: str, most: int) -> int | None:
@@ -249,14 +271,14 @@ class _Entry:
                 return number
         with self.named(setting):
             what = 'a size such as "100Mi"' if is_size else "a whole number"
-            raise ValueError(f"write {what} from 1 to {most}, or leave it out for no limit")
+            raise ValueError(f"must be {what} from 1 to {most}; leave it out for no limit")
 
     def _path(self, setting: str) -> Path | None:
         if (text := self.table.get(setting)) is None:
             return None
         with self.named(setting):
             if not isinstance(text, str) or text in ("", "-") or not text.isprintable():
-                raise ValueError("write the path of a file, in quotes")
+                raise ValueError("must be the path of a file, in quotes")
         return self.folder / (Path.home() / text[2:] if text.startswith("~/") else text)
 
     def _password(self) -> str:
@@ -269,9 +291,10 @@ class _Entry:
                 # Leave the path out of the message, because somebody may have written the password itself in place of a
                 # path.
                 raise ValueError(
-                    f"{error.strerror}: name a file; a relative path starts at the directory of the TOML file"
+                    f"{error.strerror}: the value must be the path of a readable file; a relative path starts at the "
+                    "directory of the TOML file"
                 ) from None
             if not password or "\n" in password:
-                raise ValueError("the file must have the password as its only line")
+                raise ValueError("the file must contain the password as its only line")
             check_password(password)
         return password

@@ -117,13 +117,13 @@ def _check_roles(declared: Declaration, state: State, staying: dict[str, frozens
     for user in declared.users.values():
         if unknown := sorted(user.roles - known):
             raise ValueError(
-                f"{entry_of(user.name, 'roles')}: there is no role {unknown[0]}: 'coord role add' adds one"
+                f"{entry_of(user.name, 'roles')}: there is no role {unknown[0]}: create it with 'coord role add'"
             )
         if user.has_own_role and state.roles.get(user.name, {}) != _wanted(user):
             for other in (name for name, roles in staying.items() if user.name in roles):
                 raise ValueError(
-                    f"{entry_of(user.name)}: its role would change, and the user {other} has that role too: "
-                    f"declare {other}, or revoke the role from it"
+                    f"{entry_of(user.name)}: the role {user.name} would change, which would also affect the "
+                    f"undeclared user {other}: declare {other} too, or revoke the role from {other}"
                 )
 
 
@@ -137,7 +137,10 @@ def _check_root(declared: Declaration, state: State, pruned: list[str], caller: 
         raise ValueError("authentication: to enable it, the file needs a table [users.root] with a password-file")
     is_demoted = caller in declared.users and ROOT not in declared.users[caller].roles
     if state.authentication and (is_demoted or caller in pruned):
-        raise ValueError(f"{entry_of(caller)}: this user runs the command, and would lock itself out: log in as root")
+        raise ValueError(
+            f"{entry_of(caller)}: you are logged in as this user, and the changes would delete it or revoke its role "
+            "root: log in as root instead"
+        )
 
 
 def _role_grants(user: User, state: State, roles: Collection[str]) -> Iterator[Change]:
