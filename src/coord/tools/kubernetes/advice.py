@@ -13,6 +13,7 @@ from typing import Any, Final
 
 from attrs import frozen
 
+from coord import matched_texts
 from coord.reasons import Reason, code_of
 from coord.tools.kubernetes.release import Release
 
@@ -23,57 +24,82 @@ from coord.tools.kubernetes.release import Release
 # Kubernetes recreates the deleted pod and claim under the same names. Without `--wait=false`, kubectl can mistake the
 # new ones for the old, and wait forever for them to disappear.
 _EMPTY_OWN: Final = (
-    "if another pod is ready, run '{kubectl} delete pvc/data-{pod} pod/{pod} --wait=false', and the pod gets the data "
-    "from the others. If none is, or this is the only member, keep the volume, which may have the last copy, and see "
-    "'Restore a backup' in kubernetes.md of the manual"
+    "if another pod is ready, run '{kubectl} delete pvc/data-{pod} pod/{pod} --wait=false', and the pod then copies "
+    "the data from the other members. If no other pod is ready, or this is the only member, keep the volume, which "
+    "may have the last copy of the data, and see 'Restore a backup' in kubernetes.md of the manual"
 )
 _EMPTY_NAMED: Final = (
-    "run '{kubectl} delete pvc/data-POD pod/POD --wait=false' for each such pod, and it gets the data from the "
-    "others. That cannot be undone, so do it only if a pod that stays has all the data that you want"
+    "run '{kubectl} delete pvc/data-POD pod/POD --wait=false' for each affected pod, which then copies the data from "
+    "the other members. That deletes the pod's own data and cannot be undone, so do it only if one of the remaining "
+    "pods has all the data that you want"
 )
 _GO_ON_WITH_ONE: Final = (
     "run '{kubectl} exec POD -- coord snapshot save --consistency=s /backups/last.snapshot' for the pod with the "
     "newest data. Only if that succeeds, run '{kubectl} delete pvc/data-POD pod/POD --wait=false' for each pod that "
-    "has data, and set the chart's value restore=POD/last.snapshot"
+    "has data, and set the chart value restore=POD/last.snapshot"
 )
+# Members of earlier releases word their advice about the data directory differently, and this node logs their error
+# messages too.
+_EARLIER_DATA_DIR: Final = (
+    "empty its --data-dir",
+    "empty the --data-dir",
+    "move the --data-dir",
+    "move aside its --data-dir",
+)
+_EARLIER_STOP_AND_MOVE: Final = "stop them, empty their"
+
+
+def _any_of(*texts: str) -> str:
+    """Return a regular expression that matches any of `texts` literally."""
+    return "|".join(map(re.escape, texts))
+
+
 _REMEDIES: Final = {
-    "Without a leader, start the members": (
-        f"Without a leader, see why the other pods are not ready. If most have lost their data, {_GO_ON_WITH_ONE}"
+    _any_of(matched_texts.START_THE_MEMBERS): (
+        "Without a leader, check why the other pods are not ready. If most of them have lost their data, "
+        f"{_GO_ON_WITH_ONE}"
     ),
-    "'coord recover' makes a cluster of this member": _GO_ON_WITH_ONE,
-    "(else )?add it with 'coord member add": (
-        "only the chart's value size adds members. Upgrade the release with the size that you want. After "
-        "'kubectl scale', first run '{kubectl} scale statefulset/{name} --replicas={size}'"
+    _any_of(matched_texts.RECOVER_MAKES_CLUSTER): _GO_ON_WITH_ONE,
+    _any_of(f"else {matched_texts.ADD_IT}", matched_texts.ADD_IT): (
+        "members can only be added by raising the chart value 'size'. Upgrade the Helm release with the size that "
+        "you want. If you have used 'kubectl scale', first run '{kubectl} scale statefulset/{name} --replicas={size}'"
     ),
-    "remove a dead member before adding another": "see with '{kubectl} get pods' why that pod is down",
-    "stop it; to use the host again": "its pod moves that data aside by itself",
-    "To rejoin, stop this node": f"To rejoin, {_EMPTY_OWN}",
-    "Restore this member from the others": f"To replace this member, {_EMPTY_OWN}",
-    "keep a copy of its data directory, then remove|remove this member from the cluster and": _EMPTY_OWN,
-    "check --data-dir, and put": _EMPTY_OWN,
-    # These patterns match both "move" and "empty" in advice about the data directory. Members running earlier releases
-    # say "empty", and this node logs their error messages too.
-    "remove it with 'coord member remove|(empty|move|move aside) (its|the) --data-dir": _EMPTY_NAMED,
-    "stop (it; to make this host|them, (empty|move) their)": _EMPTY_NAMED,
-    "replace (it|the others), then run": (f"{_EMPTY_NAMED}. Then run '{{kubectl}} exec {{pod}} -- coord alarm disarm'"),
-    "keep one of them, stop the others": f"keep one of them, and for the others {_EMPTY_NAMED}",
-    "If none does, stop all its nodes": f"If none does, {_EMPTY_NAMED}",
-    "Run 'systemctl stop coord'": f"Choose the members that you give up, and {_EMPTY_NAMED}",
-    "if it has moved, use 'coord member update": "check the DNS of Kubernetes, and its network policies",
-    "correct the peer URLs, see": "this passes when the DNS of Kubernetes has the new addresses of the pods",
-    "mount it for writing, and name it in ReadWritePaths": "check the volume with '{kubectl} describe pod/{pod}'",
+    _any_of(matched_texts.REMOVE_DEAD_MEMBER): "run '{kubectl} get pods' to see why that member's pod is down",
+    _any_of(matched_texts.STOP_TO_REUSE_HOST): "its pod moves the old data aside automatically",
+    _any_of(matched_texts.STOP_TO_REJOIN): f"To rejoin, {_EMPTY_OWN}",
+    _any_of(matched_texts.RESTORE_FROM_OTHERS): f"To replace this member, {_EMPTY_OWN}",
+    _any_of(matched_texts.COPY_THEN_REMOVE, matched_texts.REMOVE_THIS_MEMBER): _EMPTY_OWN,
+    _any_of(matched_texts.CHECK_DATA_DIR): _EMPTY_OWN,
+    _any_of(
+        matched_texts.REMOVE_IT, matched_texts.MOVE_ITS_DATA_DIR, matched_texts.MOVE_ASIDE_DATA_DIR, *_EARLIER_DATA_DIR
+    ): _EMPTY_NAMED,
+    _any_of(matched_texts.STOP_TO_MAKE_MEMBER, matched_texts.STOP_AND_MOVE_DATA, _EARLIER_STOP_AND_MOVE): _EMPTY_NAMED,
+    _any_of(matched_texts.REPLACE_IT_THEN_RUN, matched_texts.REPLACE_OTHERS_THEN_RUN): (
+        f"{_EMPTY_NAMED}. Then run '{{kubectl}} exec {{pod}} -- coord alarm disarm'"
+    ),
+    _any_of(matched_texts.KEEP_ONE_CLUSTER): f"keep one of them, and for the others {_EMPTY_NAMED}",
+    _any_of(matched_texts.STOP_ALL_NODES): f"If none does, {_EMPTY_NAMED}",
+    _any_of(matched_texts.RUN_SYSTEMCTL_STOP): f"Choose which members' data to discard, and {_EMPTY_NAMED}",
+    _any_of(matched_texts.UPDATE_MOVED_MEMBER): "check the DNS and the network policies of Kubernetes",
+    _any_of(matched_texts.CORRECT_PEER_URLS): (
+        "this resolves itself once the Kubernetes DNS has the pods' new addresses"
+    ),
+    _any_of(matched_texts.MOUNT_FOR_WRITING): "check the volume with '{kubectl} describe pod/{pod}'",
 }
 """Error messages end with advice for ordinary hosts, such as to run `systemctl`. This maps a regular expression for the
 start of such advice to the equivalent advice for Kubernetes. Everything from the match to the end of the message is
 replaced."""
 _START: Final = re.compile("|".join(f"(?P<at{number}>{start})" for number, start in enumerate(_REMEDIES)))
 _SCALED: Final = (
-    "If 'kubectl scale' has removed pods, run '{kubectl} scale statefulset/{name} --replicas={size}': only the "
-    "chart's value size removes members"
+    "If 'kubectl scale' has removed pods, run '{kubectl} scale statefulset/{name} --replicas={size}': members can "
+    "only be removed by lowering the chart value 'size'"
 )
 _ADDITIONS: Final = {
     "peer.link.failed": ("error", _SCALED),
-    "cluster.leader.missing": ("reason", f"{_SCALED}. If the claims are from a larger cluster, set its size first"),
+    "cluster.leader.missing": (
+        "reason",
+        f"{_SCALED}. If the volume claims are from a larger cluster, first set 'size' to that cluster's size",
+    ),
 }
 """Maps a log event to (field name, advice to append to that field)."""
 _FIELDS: Final = ("reason", "reasons", "error", "remedy")

@@ -100,7 +100,10 @@ class ApiServer(Api):
         host = environ.get("KUBERNETES_SERVICE_HOST", "")
         port = environ.get("KUBERNETES_SERVICE_PORT", "")
         if not host or not port.isdecimal():
-            raise CommandError("this command runs only in a Job of the chart", hint="install that with 'helm install'")
+            raise CommandError(
+                "this command can only run inside a Job of coord's Helm chart",
+                hint="install the chart with 'helm install'",
+            )
         return cls(host, int(port))
 
     def request(self, method: str, path: str, body: Object | None = None) -> Object | None:
@@ -118,12 +121,12 @@ class ApiServer(Api):
                 response = connection.getresponse()
                 answer: Object = json.load(response)
         except (OSError, HTTPException, ValueError) as error:
-            raise NotYetError(f"the API server of Kubernetes does not answer: {error}") from None
+            raise NotYetError(f"no valid answer from the Kubernetes API server: {error}") from None
         if response.status in (HTTPStatus.OK, HTTPStatus.CREATED, HTTPStatus.ACCEPTED):
             return answer
         if response.status == HTTPStatus.NOT_FOUND and method == "GET":
             return None
-        why = f"the API server of Kubernetes refuses {method} {path}: {answer.get('message', response.status)}"
+        why = f"the Kubernetes API server refused {method} {path}: {answer.get('message', response.status)}"
         if response.status in (HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN):
             raise DeniedError(why)
         raise CommandError(why) if response.status in _FINAL else NotYetError(why)

@@ -85,15 +85,22 @@ class Cas:
             return ""
         end = f"{self.copy.certificate.not_valid_after_utc:%Y-%m-%d}"
         if self.error:
-            return f"the CA's Secret cannot be used: {self.error}. Mend it. Until {end}, the cluster uses its copy"
+            return (
+                f"the CA's Secret cannot be used: {self.error}. Fix the Secret. Until then, the cluster uses its saved "
+                f"copy of the CA, which expires on {end}"
+            )
         if self.copy.certificate == self.given.certificate:
             return ""
-        refresh = "Upgrade the release, which gives the teams' Secrets the new CA, and restart their programs"
+        refresh = "Upgrade the Helm release to put the new CA into the teams' Secrets, and restart their programs"
         if self.active is self.given:
-            return f"the CA was renewed, and the teams have its former certificate, which expires on {end}. {refresh}"
+            return (
+                "the CA was renewed, but the teams' Secrets still have its previous certificate, which expires on "
+                f"{end}. {refresh}"
+            )
         return (
-            f"the CA's Secret has another CA, and the cluster goes on with the former one until {end}. {refresh}. To "
-            f"end the former CA, then run '{release.kubectl} delete secret {release.ca_copy}', and upgrade again"
+            "the CA's Secret now holds a different CA, but the cluster keeps using the previous one, which expires on "
+            f"{end}. {refresh}. After that, to retire the previous CA, run '{release.kubectl} delete secret "
+            f"{release.ca_copy}', and upgrade again"
         )
 
 

@@ -89,11 +89,11 @@ class CaSecrets:
     def _create(self, *, is_new: bool) -> dict[str, str]:
         secret = f"Secret {self.release.namespace}/{self._name}"
         if self.own:
-            raise NotYetError(f"the {secret} of the value caSecret does not exist")
+            raise NotYetError(f"the {secret}, which the chart value caSecret names, does not exist")
         if not is_new:
-            hint = f"put it back, from your copy or from the Secret {self.release.ca_copy}. "
-            hint += "Only if both are lost, uninstall, delete the Secrets of the teams, and install again"
-            raise CommandError(f"the {secret} with the CA of the cluster is gone", hint=hint)
+            hint = f"restore it from your own copy or from the Secret {self.release.ca_copy}. "
+            hint += "Only if both are lost, uninstall the release, delete the teams' Secrets, and install again"
+            raise CommandError(f"the {secret} with the cluster's CA is missing", hint=hint)
         texts = dict(zip((CA_CERTIFICATE, CA_KEY), new_ca(), strict=True))
         self.api.create_secret(self.release.namespace, self._name, texts, _TLS)
         self.say(f"{secret}: create")
@@ -106,7 +106,7 @@ class CaSecrets:
             return Cas.read(*places)
         except CommandError as error:
             why = error.text.replace(f"{places[0]}/", "")
-            hint = f"it needs the certificate of a CA in {CA_CERTIFICATE}, and its key in {CA_KEY}"
+            hint = f"the Secret must have a CA certificate in {CA_CERTIFICATE}, and its key in {CA_KEY}"
             secret = f"Secret {self.release.namespace}/{self._name}"
             raise CommandError(f"the {secret} cannot be used: {why}", hint=hint) from None
 
@@ -127,5 +127,8 @@ def _check_ca_lasts(cas: Cas) -> None:
     """Refuse a CA that expires soon, because each renewal needs a Helm upgrade and a restart of the client programs."""
     end = cas.active.certificate.not_valid_after_utc
     if end < datetime.now(UTC) + timedelta(days=_CA_DAYS_MIN):
-        hint = "give it ten years; with cert-manager, set duration: 87600h"
-        raise CommandError(f"the CA expires on {end:%Y-%m-%d}, and the teams' profiles would end with it", hint=hint)
+        hint = "use a CA that is valid for ten years; with cert-manager, set duration: 87600h"
+        raise CommandError(
+            f"the CA expires too soon, on {end:%Y-%m-%d}, and the teams' client profiles would stop working then",
+            hint=hint,
+        )

@@ -82,7 +82,10 @@ class Job:
                 self._repeat(self._check_name_stays)
                 self._repeat(self._check_storage_stays)
             if self._repeat(self._may_ca_come_with_release):
-                self.say(f"The Secret {self.values.ca_secret} of the value caSecret must come with this installation.")
+                self.say(
+                    f"The Secret {self.values.ca_secret}, which the chart value caSecret names, does not exist yet. "
+                    "This installation must create it, for example through a parent chart."
+                )
                 return
             with self._connect(self._repeat(self._settle_ca)) as members:
                 self._repeat(partial(self._resize_ahead, members))
@@ -124,7 +127,7 @@ class Job:
                 self._repeat(partial(self._resize, members))
                 self._repeat(members.check_all_vote)
             if problems:
-                raise CommandError(problems, hint="the other teams are in place")
+                raise CommandError(problems, hint="all other teams were set up successfully")
             self.say(f"The cluster serves at {self.release.service_url}.")
 
     @contextmanager
@@ -141,7 +144,10 @@ class Job:
             # Helm then refuses every upgrade.
             if not is_rollback or isinstance(error.__cause__, _QuorumAtRiskError):
                 raise
-            self.say(f"Warning: the rollback goes on, although {'; '.join(filter(None, (error.text, error.hint)))}")
+            self.say(
+                "Warning: the rollback continues despite this error: "
+                f"{'; '.join(filter(None, (error.text, error.hint)))}"
+            )
 
     def _repeat(self, step: Callable[[], Result], *, is_hook: bool = True) -> Result:
         said = ""
@@ -149,14 +155,16 @@ class Job:
         while True:
             try:
                 if not self._hooks.is_current(is_hook=is_hook):
-                    raise NotYetError("the release has other values than this Job")
+                    raise NotYetError(
+                        "the Helm release's current values differ from those that this Job was created with"
+                    )
                 return step()
             except (NotYetError, CoordError) as error:
                 if not _may_pass(error):
                     raise CommandError(str(error), hint=self._see_logs) from error
                 why = Advice(self.release, "POD", lambda: self.values.size).reword(str(error))
                 if wait.is_over:
-                    raise CommandError(f"the Job has waited in vain: {why}", hint=self._see_logs) from error
+                    raise CommandError(f"the Job timed out: {why}", hint=self._see_logs) from error
             if why != said:
                 self.say(f"Waiting: {why}")
                 said = why
@@ -164,7 +172,7 @@ class Job:
 
     @property
     def _see_logs(self) -> str:
-        return f"'{self.release.kubectl} logs -l app.kubernetes.io/name={self.release.name}' shows what the pods say"
+        return f"'{self.release.kubectl} logs -l app.kubernetes.io/name={self.release.name}' shows the logs of the pods"
 
     @property
     def _hooks(self) -> Hooks:
@@ -186,7 +194,9 @@ class Job:
     def _check_update_has_begun(self) -> None:
         found = self._stateful_set()
         if (found.size, found.template) != (self.values.size, self.values.template) or not found.revision:
-            raise NotYetError(f"the StatefulSet {self.release.name} does not have these values")
+            raise NotYetError(
+                f"the StatefulSet {self.release.name} has not been updated to this Job's chart values yet"
+            )
 
     def _unblock_pods(self, members: Members, wait: Wait) -> None:
         Rollout(self.release, self.api, self.say).unblock(self._stateful_set(), wait.waited_s)
@@ -229,17 +239,26 @@ class Job:
             and not self.release.stateful_set(self.api)
             and evolve(self.release, name=former).stateful_set(self.api)
         ):
-            text = f"the release has the StatefulSet {former}, and {self.release.name} would begin without its data"
-            raise CommandError(text, hint=f"set the value fullnameOverride={former}; nothing was changed")
+            text = (
+                f"the release's existing StatefulSet is called {former}, but this upgrade would create "
+                f"{self.release.name}, which would start without the data"
+            )
+            raise CommandError(text, hint=f"set the chart value fullnameOverride={former}; nothing was changed")
 
     def _check_storage_stays(self) -> None:
         if (found := self.release.stateful_set(self.api)) is None:
             return
         if found.storage != self.values.storage:
-            hint = f"to go on, first run '{self.release.kubectl} delete --cascade=orphan statefulset/"
-            hint += f"{self.release.name}'. Then only new claims get the new value, so delete the claims that are "
+            hint = f"to change it anyway, first run '{self.release.kubectl} delete --cascade=orphan statefulset/"
+            hint += (
+                f"{self.release.name}'. Only new volume claims then get the new value, so delete the claims that are "
+            )
             hint += "Pending, and their pods"
-            raise CommandError("Kubernetes lets no StatefulSet change its claims, so storage must stay", hint=hint)
+            raise CommandError(
+                "cannot change the chart value 'storage', because Kubernetes does not allow changing the volume "
+                "claims of a StatefulSet",
+                hint=hint,
+            )
 
     def _resize_ahead(self, members: Members) -> None:
         """Resize the cluster as far as is possible before Helm updates the StatefulSet.
@@ -319,7 +338,7 @@ class Job:
         staying = min(voters, self.values.size)
         if staying - (voters - found.ready) - 1 <= staying // 2:
             raise NotYetError(
-                f"only {found.ready} of {voters} pods are ready, so the restart of one could stop the cluster"
+                f"only {found.ready} of {voters} pods are ready, so restarting one could cost the cluster its quorum"
             )
 
 

@@ -60,7 +60,7 @@ class Members:
     def check_all_vote(self) -> None:
         """Raises `NotYetError` if there is a learner."""
         if learners := sorted(_name(member) for member in self._list() if member.is_learner):
-            raise NotYetError(f"these members have not caught up: {', '.join(learners)}")
+            raise NotYetError(f"these members are still learners, and have not caught up yet: {', '.join(learners)}")
 
     def _list(self, *, linearizable: bool = True) -> list[Member]:
         return list(self.client.member_list(linearizable=linearizable, timeout=_LIST_TIMEOUT_S).members)

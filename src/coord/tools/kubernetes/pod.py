@@ -144,9 +144,9 @@ class Pod(Platform):
     def _why_outdated(self) -> str:
         with suppress(CommandError, OSError, ValueError):
             if self.values.size != self.founders:
-                return "the next start takes the new size"
+                return "the chart value 'size' has changed, and the node must restart to use it"
             if not self.ca.is_in_use(self.ca.read()):
-                return "the next start takes the new CA"
+                return "the CA has changed, and the node must restart to use it"
         return ""
 
     async def while_serving(
@@ -157,7 +157,7 @@ class Pod(Platform):
             try:
                 warning = (await off_loop(partial(self.ca.follow, certificate.sign))).warning(self.release)
             except (CommandError, NodeError, OSError) as error:
-                warning = f"the CA's Secret cannot be used: {error}. Mend it before a pod restarts"
+                warning = f"the CA's Secret cannot be used: {error}. Fix the Secret before a pod restarts"
             metrics.server_ca_changed = int(bool(warning))
             if not warning:
                 warnings.pop(_CA_WARNING, None)
@@ -175,7 +175,7 @@ class Pod(Platform):
             newest = self._newest_backup()
             why = self._state_of_restore(has_backups=newest is not None)
         except OSError as error:
-            return f"{self.config.name} cannot tell whether {self._backups} has backups: {error.strerror}"
+            return f"{self.config.name} cannot check whether {self._backups} has backups: {error.strerror}"
         return why or ("" if newest is None else self._how_to_restore(newest))
 
     def _newest_backup(self) -> Path | None:
@@ -199,12 +199,15 @@ class Pod(Platform):
                 # deleted in favor of newer backups, so no restore is pending.
                 return ""
             copy = f"{self.release.kubectl} cp FILE {pod}:{file}"
-            return f"{pod} lacks the backup of the value restore. Correct that value, or run '{copy}'"
+            return (
+                f"{pod} does not have the backup named in the chart value 'restore'. Correct that value, or copy the "
+                f"backup there with '{copy}'"
+            )
         if _was_restored(file):
             return ""
         if self._failed == _version(file):
             return f"{pod} cannot restore {name}: see the event node.restore.failed"
-        return f"{pod} restores {name} when all members are empty"
+        return f"{pod} will restore {name} once the data directories of all members are empty"
 
     def _how_to_restore(self, newest: Path) -> str:
         pod = self.config.name
@@ -215,10 +218,11 @@ class Pod(Platform):
             steps = f"'{unmark}', because it was restored before. Then run {steps}"
         claims = f"backups-{self.release.name}-N"
         return (
-            f"{pod} founds no cluster beside its own backups. To restore its newest one, run {steps}. Another pod may "
-            "name a newer one. If the values are in Git or in another chart, set that value there. To begin empty, "
-            "first copy the backups out with 'kubectl cp', because they may be all that is left. Then "
-            f"uninstall the release, and delete its claims {claims}"
+            f"{pod} will not create an empty cluster, because its volume has backups of an earlier one. To restore its "
+            f"newest backup, run {steps}. Another pod's log may name a newer backup. If the values are in Git or in "
+            "another chart, set that value there. To start with an empty cluster instead, first copy the backups out "
+            "with 'kubectl cp', because they may be all that is left. Then uninstall the release, and delete its "
+            f"volume claims {claims}"
         )
 
     async def try_restore(self, log: Log) -> bool:

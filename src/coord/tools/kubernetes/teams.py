@@ -167,8 +167,8 @@ class Teams:
         password = table.get("password")
         if table.get("user") != team or not password or not isinstance(password, str):
             raise CommandError(
-                f"the {self._secret(team)} exists, and has no {PROFILE} of the user {team}: give the team another "
-                "name. If no other program uses that Secret, you can instead save a copy of it, and delete it"
+                f"the {self._secret(team)} already exists, but has no {PROFILE} for the user {team}: give the team "
+                "another name. If no other program uses that Secret, you can instead save a copy of it, and delete it"
             )
         return _Saved(texts[PROFILE], password, str(table.get("namespace", "")), str(table.get("cacert", "")))
 
@@ -185,15 +185,20 @@ class Teams:
         if (saved.namespace, saved.ca.strip()) == (user.namespace, ca.strip()):
             return
         unedited = render_profile(evolve(profile, cacert=saved.ca, namespace=saved.namespace))
-        remedy = "correct it. Or save a copy, delete it and upgrade again, which gives the team a new password"
+        remedy = (
+            "correct the Secret by hand. Or save a copy of it, delete it and upgrade again, which gives the team a "
+            "new password"
+        )
         if self.may_update and parse_toml(saved.text) == parse_toml(unedited):
             self.api.update_secret(*self._place(user.name), texts)
             self.say(f"{secret}: update")
         elif saved.namespace != user.namespace:
             has = f"the namespace {saved.namespace}" if saved.namespace else "no namespace"
-            raise CommandError(f"teams.{user.name}.namespace has changed, and the {secret} has {has}: {remedy}")
+            raise CommandError(f"teams.{user.name}.namespace has changed, but the {secret} still has {has}: {remedy}")
         else:
-            self.say(f"Warning: the {secret} has another certificate of the CA: {remedy}")
+            self.say(
+                f"Warning: the {secret} has a CA certificate that differs from the cluster's current one: {remedy}"
+            )
 
 
 @contextmanager
