@@ -40,7 +40,10 @@ def read_hosts(words: Sequence[str]) -> list[Host]:
     """
     hosts = [read_host(word) for word in words]
     if words[0].startswith("*"):
-        raise bad_arguments(f"{quote(words[0])} cannot name a file", hint="put a name before it, such as n1")
+        raise bad_arguments(
+            f"the first name is also used as the file name, so it cannot be the wildcard {quote(words[0])}",
+            hint="put a plain name before it, such as n1",
+        )
     _check_name(words[0])
     return [*hosts, *LOOPBACK_HOSTS]
 
@@ -51,7 +54,11 @@ def read_cluster(words: Sequence[str]) -> dict[str, list[Host]]:
     for item in ",".join(words).split(","):
         name, _, place = item.strip().partition("=")
         if not name or not place:
-            text = f"{quote(item)} is not NAME=HOST" if item else "coord cert cluster needs NAME=HOST for each node"
+            text = (
+                f"{quote(item)} does not have the form NAME=HOST"
+                if item
+                else "coord cert cluster needs NAME=HOST for each node"
+            )
             raise bad_arguments(text, hint="for example: coord cert cluster n1=10.0.0.5,n2=10.0.0.6,n3=10.0.0.7")
         nodes.setdefault(name, [name]).append(_host_of_url(place) if "://" in place else place)
     return {name: read_hosts(hosts) for name, hosts in nodes.items()}
@@ -64,7 +71,10 @@ def read_client(words: Sequence[str]) -> str:
         raise bad_arguments(f"coord cert client needs {text}", hint="for example: coord cert client alice")
     name = words[0]
     if not name.strip() or not name.isprintable() or "/" in name or name.startswith("."):
-        raise bad_arguments(f"{quote(name)} cannot name a file", hint="leave out any '/', and any '.' before it")
+        raise bad_arguments(
+            f"the client name {quote(name)} cannot be used as a file name",
+            hint="use a printable name that contains no '/' and does not start with '.'",
+        )
     _check_name(name)
     return name
 
@@ -72,31 +82,37 @@ def read_client(words: Sequence[str]) -> str:
 def read_days(days: int) -> int:
     """Return `days`, after checking that it is an acceptable validity period for a certificate."""
     if not 1 <= days <= _DAYS_MAX:
-        raise bad_arguments(f"--days takes 1 to {_DAYS_MAX}, not {days}")
+        raise bad_arguments(f"--days must be between 1 and {_DAYS_MAX}, but is {days}")
     return days
 
 
 def _check_name(name: str) -> None:
     if len(name) > _NAME_MAX:
-        text = f"{quote(name)} has {len(name)} characters, and a certificate's name at most {_NAME_MAX}"
+        text = f"{quote(name)} has {len(name)} characters, but a certificate's name may have at most {_NAME_MAX}"
         raise bad_arguments(text, hint="put a shorter name first")
     if name.lower() == "ca":
-        raise bad_arguments(f"{name} is the name of the CA's files", hint="choose another name")
+        raise bad_arguments(f"the name {name} is reserved for the CA's files", hint="choose another name")
 
 
 def read_host(word: str) -> Host:
     """Parse a host name or an IP address for use in a certificate."""
     if "://" in word:
-        raise bad_arguments(f"{quote(word)} is a URL", hint=f"give only its host: {_host_of_url(word)}")
+        raise bad_arguments(
+            f"{quote(word)} is a URL, but a host name or an IP address is expected",
+            hint=f"give only its host: {_host_of_url(word)}",
+        )
     if _WITH_PORT.fullmatch(word):
-        raise bad_arguments(f"{quote(word)} has a port", hint=f"give only the host: {word.rpartition(':')[0]}")
+        raise bad_arguments(
+            f"{quote(word)} must not include a port", hint=f"give only the host: {word.rpartition(':')[0]}"
+        )
     try:
         address = ip_address(word[1:-1] if word.startswith("[") and word.endswith("]") else word)
     except ValueError:
         return _read_host_name(word)
     if address.is_unspecified:
         raise bad_arguments(
-            f"nobody can connect to {word}", hint="a node listens there; give the address that others dial"
+            f"{word} is a wildcard address, which clients cannot connect to",
+            hint="it is only for listening; specify the address at which clients and other nodes reach this node",
         )
     if isinstance(address, IPv6Address) and address.scope_id:
         raise _no_host(word)
@@ -112,7 +128,7 @@ def _read_host_name(word: str) -> str:
     if not _HOST_NAME.fullmatch(name) or len(name) > _HOST_MAX:
         raise _no_host(word)
     if name.startswith("*.") and name.count(".") == 1:
-        text = f"clients do not accept {word}: what follows '*.' needs a dot"
+        text = f"TLS clients do not accept the wildcard {word}: the domain after '*.' must contain a dot"
         raise bad_arguments(text, hint=f"for example: {word}.example")
     return name
 

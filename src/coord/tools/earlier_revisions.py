@@ -79,8 +79,9 @@ class Traces:
                 write_atomically(folder / f".{self.data_dir.name}{_FLOOR_SUFFIX}", f"{floor}\n", 0o644)
                 return []
         return [
-            f"Warning: the new revision could not be noted in {self.data_dir.parent}. "
-            "Before another restore, move this data aside there instead of deleting it, or check the clock."
+            f"Warning: could not record the new starting revision in {self.data_dir.parent}, so a later restore could "
+            "reuse revisions. Before restoring again, move the data directory aside within that directory instead of "
+            "deleting it, or check that the clock is correct."
         ]
 
     def _floor_folders(self) -> tuple[Path, ...]:

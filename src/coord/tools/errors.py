@@ -63,72 +63,102 @@ def bad_arguments(text: str, hint: str = "") -> CommandError:
 
 
 _HINTS: Final[Mapping[Kind, str]] = {
-    Kind.FUTURE_REVISION: ("the store has not reached it; leave the revision out to read the newest"),
-    Kind.LEASE_NOT_FOUND: ("it has expired, was revoked, or never existed; 'coord lease list' shows all leases"),
-    Kind.LEASE_EXISTS: "leave the id out, and the node chooses one",
-    Kind.LEASE_TTL_TOO_LARGE: "a TTL is at most 9000000000 seconds",
-    Kind.EMPTY_KEY: "an empty key works only with --prefix or --from-key: every key",
-    Kind.KEY_NOT_FOUND: "--ignore-value and --ignore-lease need a key that exists; put it with a value",
+    Kind.FUTURE_REVISION: ("the store has not reached that revision yet; omit the revision to read the latest data"),
+    Kind.LEASE_NOT_FOUND: ("the lease has expired, was revoked, or never existed; 'coord lease list' shows all leases"),
+    Kind.LEASE_EXISTS: "omit the lease id to let the node choose one",
+    Kind.LEASE_TTL_TOO_LARGE: "a TTL must be at most 9000000000 seconds",
+    Kind.EMPTY_KEY: "an empty key works only with --prefix or --from-key, where it selects every key",
+    Kind.KEY_NOT_FOUND: (
+        "--ignore-value and --ignore-lease need an existing key; to create the key, put it with a value and without "
+        "these flags"
+    ),
     Kind.LEASE_PROVIDED: "give --lease or --ignore-lease, not both",
-    Kind.DUPLICATE_KEY: "a transaction may write each key once",
-    Kind.TOO_MANY_OPS: "split it, or raise the nodes' --max-txn-ops",
-    Kind.REQUEST_TOO_LARGE: "split it, or raise the nodes' --max-request-bytes",
+    Kind.DUPLICATE_KEY: "a transaction may write each key only once",
+    Kind.TOO_MANY_OPS: "split the transaction, or raise the nodes' --max-txn-ops",
+    Kind.REQUEST_TOO_LARGE: "split the request, or raise the nodes' --max-request-bytes",
     Kind.NO_SPACE: (
-        "'coord alarm list' names the members without space. If a disk is full, enlarge it, or free space outside the "
-        "data directory. At the quota, raise --quota-backend-bytes, or run 'coord del' for keys that nobody needs, and "
-        "'coord compaction'. The alarm then clears by itself"
+        "'coord alarm list' shows which members are out of space. If a disk is full, enlarge it, or free space "
+        "outside the data directory. If the storage quota is reached, raise --quota-backend-bytes, or delete "
+        "unneeded keys with 'coord del' and then run 'coord compaction'. The alarm then clears by itself"
     ),
-    Kind.TOO_MANY_REQUESTS: "try again later; unless this is a limit of your user, the node is overloaded",
+    Kind.TOO_MANY_REQUESTS: (
+        "either your user has reached one of its limits, or the node is overloaded; try again later"
+    ),
     Kind.NO_LEADER: (
-        "too few members live or reach each other; see 'coord endpoint status'. "
-        "Run 'coord recover' only if most are lost for good"
+        "too few members are running or can reach each other; see 'coord endpoint status'. Run 'coord recover' only "
+        "if most members are permanently lost"
     ),
-    Kind.NOT_CURRENT: "name other members with --endpoints; 'coord top' shows which ones serve",
-    Kind.SERVER_STOPPED: "the node is stopping; name others with --endpoints",
+    Kind.NOT_CURRENT: "specify other members with --endpoints; 'coord top' shows which ones are serving",
+    Kind.SERVER_STOPPED: "the node is stopping; specify other members with --endpoints",
     Kind.TIMED_OUT: "nothing was changed; try again, and see 'coord endpoint status'",
     Kind.TRANSFER_TIMED_OUT: ("the new leader must be up and have caught up; see 'coord endpoint status --cluster'"),
     Kind.BAD_TRANSFEREE: ("the new leader must be a voter that is up; see 'coord endpoint status --cluster'"),
     Kind.MEMBER_NOT_FOUND: "'coord member list' prints the names and ids",
-    Kind.BAD_MEMBER_URLS: "peer URLs look like http://10.0.0.4:7380; give each once",
-    Kind.PEER_URL_EXISTS: "another member is reached there: choose another URL, or remove it if it is lost for good",
-    Kind.TOO_MANY_LEARNERS: "promote or remove one of them first",
-    Kind.UNHEALTHY: "start the members that are down, or remove those that are lost for good; see 'coord member list'",
-    Kind.TOO_FEW_STARTED: ("too few of the future voters have ever started; see 'coord member list'"),
-    Kind.NOT_A_LEARNER: "it votes already",
-    Kind.LEARNER_NOT_READY: ("start it, and give it time to catch up; see 'coord endpoint status --cluster'"),
-    Kind.NO_LOGIN: "authentication is enabled: log in with --user, or COORD_USER, or name a profile in COORD_PROFILE",
-    Kind.WRONG_PASSWORD: "'coord user passwd' sets another password",
-    Kind.PERMISSION_DENIED: "'coord role grant-permission' allows more",
-    Kind.ROLE_NEEDED: "log in as a user with that role; 'coord user grant-role' gives it",
-    Kind.NO_ROOT_USER: "add it first: 'coord user add root'",
+    Kind.BAD_MEMBER_URLS: "peer URLs look like http://10.0.0.4:7380; list each URL only once",
+    Kind.PEER_URL_EXISTS: (
+        "another member already has that peer URL: choose a different URL, or remove that member if it is permanently "
+        "lost"
+    ),
+    Kind.TOO_MANY_LEARNERS: "promote or remove one of the existing learners first",
+    Kind.UNHEALTHY: (
+        "start the members that are down, or remove those that are permanently lost; see 'coord member list'"
+    ),
+    Kind.TOO_FEW_STARTED: (
+        "the voters that have been started so far would not form a quorum after this change; see 'coord member list'"
+    ),
+    Kind.NOT_A_LEARNER: "that member is already a voter",
+    Kind.LEARNER_NOT_READY: (
+        "make sure that the learner is running, and give it time to catch up; see 'coord endpoint status --cluster'"
+    ),
+    Kind.NO_LOGIN: (
+        "authentication is enabled: log in with --user or COORD_USER, or set COORD_PROFILE to a profile file"
+    ),
+    Kind.WRONG_PASSWORD: (
+        "check the user name and password; an administrator can set a new password with 'coord user passwd'"
+    ),
+    Kind.PERMISSION_DENIED: "an administrator can grant the missing permission with 'coord role grant-permission'",
+    Kind.ROLE_NEEDED: "log in as a user with that role; an administrator can grant it with 'coord user grant-role'",
+    Kind.NO_ROOT_USER: "add the user root first: 'coord user add root'",
     Kind.AUTH_NEEDS_ROOT: (
-        "root stays while authentication is enabled. 'coord user passwd root' changes its password. "
-        "After 'coord auth disable', every client could read and change everything"
+        "the user root and its role are required while authentication is enabled. To change root's password, use "
+        "'coord user passwd root'. After 'coord auth disable', every client could read and change everything"
     ),
     Kind.CORRUPT: (
-        "members differ: 'coord alarm list' names them. Replace a minority that differs, and keep a copy of its data. "
-        "If half or more are named, first find out which is right. Only then run 'coord alarm disarm'"
+        "the members' data differs: 'coord alarm list' shows the affected members. If they are a minority, replace "
+        "them, and keep a copy of their data. If half or more are listed, first find out which members have the "
+        "correct data. Only then run 'coord alarm disarm'"
     ),
 }
 _CONNECTION_HINTS: Final[Mapping[ConnectionCause, str]] = {
-    ConnectionCause.TLS_REQUIRED: "name the cluster's profile with --profile or COORD_PROFILE, or its CA with --cacert",
-    ConnectionCause.TLS_UNSUPPORTED: "if that port has no TLS, write http://, and leave out --cacert and the profile",
+    ConnectionCause.TLS_REQUIRED: (
+        "the node requires TLS: specify the cluster's profile with --profile or COORD_PROFILE, or its CA with --cacert"
+    ),
+    ConnectionCause.TLS_UNSUPPORTED: (
+        "if that port does not use TLS, use an http:// endpoint, and leave out --cacert and the profile"
+    ),
     ConnectionCause.CERTIFICATE_REFUSED: (
-        "'coord cert show FILE' checks a certificate; --profile, or --cacert, --cert and --key name files"
+        "check the certificate with 'coord cert show FILE'; specify the files to use with --profile, or with "
+        "--cacert, --cert and --key"
     ),
     ConnectionCause.CERTIFICATE_REQUIRED: (
-        "give a certificate with --cert and --key, or in a profile; if that is a peer port, name the client port"
+        "provide a client certificate with --cert and --key, or in a profile; if the endpoint is a peer port, use "
+        "the client port instead"
     ),
-    ConnectionCause.FORBIDDEN: "the node, or a proxy before it, must allow this client",
-    ConnectionCause.OTHER_PROTOCOL: "that is no client port of coord: name one with --endpoints; the default is 7379",
+    ConnectionCause.FORBIDDEN: (
+        "access was denied: configure the node, or the proxy in front of it, to allow this client"
+    ),
+    ConnectionCause.OTHER_PROTOCOL: (
+        "the endpoint is not a coord client port: specify one with --endpoints; the default port is 7379"
+    ),
     ConnectionCause.OTHER_CLUSTER: (
-        "name only members of one cluster with --endpoints; if a node has lost its data, bring the data back"
+        "list only members of one cluster in --endpoints; if a node has lost its data, restore that data"
     ),
 }
 """The hint for each cause of a failed connection. If endpoints failed for different causes, the first match here is
 used, because these causes do not go away by themselves."""
 _ABSENT_HINT: Final = (
-    "is a node running there? 'coord serve' starts one, --endpoints names others, and so does COORD_PROFILE"
+    "is a node running at that address? Start one with 'coord serve', or specify other nodes with --endpoints or "
+    "COORD_PROFILE"
 )
 
 
@@ -138,9 +168,9 @@ def describe_error(error: ApiError | ClientError) -> tuple[str, str]:
         oldest = error.compact_revision
         return error.text, f"the oldest revision that can still be read is {oldest}" if oldest else ""
     if isinstance(error, OutcomeUnknown):
-        return error.text, "see whether it happened before you send it again"
+        return error.text, "the request may have been applied: check that before you send it again"
     if isinstance(error, DeadlineExceeded):
-        return "context deadline exceeded", f"{error.text}; --command-timeout allows for more"
+        return "context deadline exceeded", f"{error.text}; to wait longer, raise --command-timeout"
     if isinstance(error, ConnectionFailed):
         hints = (hint for cause, hint in _CONNECTION_HINTS.items() if cause in error.causes.values())
         return str(error), next(hints, _ABSENT_HINT)

@@ -18,14 +18,14 @@ def find_member(members: Sequence[Member], word: str) -> Member:
     """Return the one member with this id or name. Raises `CommandError`."""
     found = members_called(members, word)
     if len(found) != 1:
-        hint = f"give the id of one: {_listed(found)}" if found else names_hint(members)
+        hint = f"specify one of them by its id: {_listed(found)}" if found else names_hint(members)
         raise CommandError(f"{len(found) or 'no'} members are called {word}", hint=hint)
     return found[0]
 
 
 def names_hint(members: Sequence[Member]) -> str:
     """Return a hint that lists all members, for an argument that matches none of them."""
-    return f"name one of: {_listed(members)}"
+    return f"specify one of these members: {_listed(members)}"
 
 
 def word_for(members: Sequence[Member], member: Member) -> str:

@@ -23,5 +23,8 @@ def why_mixed(clusters: Mapping[str, int]) -> str:
     each = "; ".join(f"{', '.join(found)} of cluster {cluster:x}" for cluster, found in endpoints.items())
     text = f"the endpoints belong to different clusters: {each}"
     if any(is_related(*pair) for pair in combinations(endpoints, 2)):
-        return f"{text}. One was recovered or restored from another, and each grants locks: stop all but one"
-    return f"{text}. A client uses the one that answers first: name only one"
+        return (
+            f"{text}. One was recovered or restored from another, and each can grant the same locks: stop all but one "
+            "of these clusters"
+        )
+    return f"{text}. A client uses whichever cluster answers first: list the endpoints of only one cluster"
