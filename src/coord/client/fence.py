@@ -107,7 +107,7 @@ def all_fences(given: Fences) -> AllFences:
                 f"fence= takes the lock or leadership object, not its number or name: write fence=lock, not {one!r:.40}"
             )
     if not 0 < len(found) <= FENCES_MAX:
-        raise ValueError(f"fence= takes 1 to {FENCES_MAX} locks, not {len(found)}")
+        raise ValueError(f"fence= must have 1 to {FENCES_MAX} locks, but has {len(found)}")
     return AllFences(*found[0], found[1:], checks, counters)
 
 
@@ -119,7 +119,7 @@ def fence_text(fences: Sequence[KeyFence]) -> str:
 def _parse(text: str) -> list[KeyFence]:
     fences = [KeyFence(bytes.fromhex(key), int(token)) for key, token in re.findall(f":{_TEXT_PART}", text)]
     if fence_text(fences) != text.strip():
-        raise ValueError("fence= has a damaged text: pass on all that lock.export() has returned")
+        raise ValueError("the string in fence= is incomplete or corrupt: pass exactly what lock.export() returned")
     return fences
 
 

@@ -247,7 +247,7 @@ class Methods:
         """
         left_s = deadline - self._driver.now()
         if not left_s > 0:
-            raise DeadlineExceeded(f"not done within {timeout:g} s: the key was not changed")
+            raise DeadlineExceeded(f"the update did not finish within {timeout:g} s: the key was not changed")
         return left_s
 
     async def get(

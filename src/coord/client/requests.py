@@ -164,7 +164,7 @@ def put_many_arguments(pairs: Pairs, lease: int) -> list[list[Any]]:
         if put[0] in keys:
             raise ValueError(f"key {put[0]!r} is given twice")
         if len(arguments) == PUTS_AT_ONCE_MAX:
-            raise ValueError(f"more than {PUTS_AT_ONCE_MAX} puts in one call")
+            raise ValueError(f"put_many() accepts at most {PUTS_AT_ONCE_MAX} keys in one call")
         keys.add(put[0])
         arguments.append(put)
     return arguments
@@ -178,7 +178,10 @@ def put_many_revisions(arguments: Sequence[Sequence[Any]], outcomes: Sequence[Re
     key, error = next(
         (put[0], outcome) for put, outcome in zip(arguments, outcomes, strict=True) if isinstance(outcome, Exception)
     )
-    text = f"{len(outcomes) - len(done)} of {len(outcomes)} puts failed, the first of {key!r}: {error}"
+    text = (
+        f"{len(outcomes) - len(done)} of {len(outcomes)} puts failed; the first failure was for the key {key!r}: "
+        f"{error}"
+    )
     raise PutsFailed(text, outcomes)
 
 
@@ -349,7 +352,7 @@ def if_absent(key: Key, operation: Operation, fence: Fences | None) -> Request[r
 def check_ttl(ttl: int, has_lease: bool) -> None:
     """Raise `TypeError` or `ValueError` if a put cannot have this `ttl`."""
     if integer(ttl, "ttl") < 1:
-        raise ValueError(f"a TTL is 1 second or more, not {ttl}")
+        raise ValueError(f"a TTL must be at least 1 second, but is {ttl}")
     if has_lease:
         raise ValueError("a key with a TTL gets a lease of its own: give either a TTL or a lease")
 
@@ -632,7 +635,7 @@ def role_grant(name: str, allows: str, key: Key, prefix: bool, range_end: Key | 
     """Add a permission to a role. Raises `ValueError` for an unknown type."""
     kinds = {kind.name.lower(): kind for kind in PermissionType}
     if allows not in kinds:
-        raise ValueError(f"a permission is one of {', '.join(kinds)}, not {allows!r}")
+        raise ValueError(f"a permission must be one of {', '.join(kinds)}, not {allows!r}")
     return auth_change(Op.ROLE_GRANT, name, int(kinds[allows]), *interval(key, prefix, range_end))
 
 

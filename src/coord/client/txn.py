@@ -22,14 +22,14 @@ def key_bytes(key: Key) -> bytes:
         return key.encode()
     if type(key) is bytes:
         return key
-    raise TypeError(f"a key is str or bytes, not {type(key).__name__}")
+    raise TypeError(f"a key must be str or bytes, not {type(key).__name__}")
 
 
 def value_bytes(value: bytes) -> bytes:
     """Return `value`. Raises `TypeError` for anything but bytes, because text has no single encoding."""
     if type(value) is bytes:
         return value
-    raise TypeError(f"a value is bytes, not {type(value).__name__}")
+    raise TypeError(f"a value must be bytes, not {type(value).__name__}")
 
 
 def integer(value: int, name: str = "the number") -> int:
@@ -73,7 +73,10 @@ class Compare:
     range_end: bytes = b""
 
     def __bool__(self) -> bool:
-        raise TypeError("a compare is evaluated by the cluster: pass it to txn(when=[...])")
+        raise TypeError(
+            "a compare cannot be used as a Python condition, because only the cluster can evaluate it: pass it to "
+            "txn(when=[...])"
+        )
 
     def to_wire(self) -> list[Any]:
         """Return coord.cddl's `compare`."""
@@ -94,7 +97,7 @@ class Subject:
     def _compare(self, result: CompareResult, operand: object) -> Compare:
         wanted = bytes if self._target is CompareTarget.VALUE else int
         if not isinstance(operand, wanted):
-            raise TypeError(f"compare with {wanted.__name__}, not {type(operand).__name__}")
+            raise TypeError(f"the operand of this compare must be {wanted.__name__}, not {type(operand).__name__}")
         checked = operand if isinstance(operand, bytes) else integer(operand)
         return Compare(self._target, result, self._key, checked, self._range_end)
 
@@ -157,7 +160,7 @@ def nested(when: Sequence[Compare], then: Sequence[Operation], orelse: Sequence[
     # The comparison is `>=` because the transaction that will contain this one adds another level. A node cannot decode
     # deeper nesting, and would refuse all requests that were sent in the same network message.
     if depth >= TXN_DEPTH_MAX:
-        raise ValueError(f"transactions nest at most {TXN_DEPTH_MAX} deep")
+        raise ValueError(f"transactions can be nested at most {TXN_DEPTH_MAX} levels deep")
     return Operation(Op.TXN, arguments, depth)
 
 

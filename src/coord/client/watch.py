@@ -42,7 +42,7 @@ class Watch(EnteredAsync):
 
     async def __aenter__(self) -> Self:
         if self._is_entered:
-            raise ValueError("only one task at a time can use a watch: make another one with client.watch()")
+            raise ValueError("only one task at a time can use a watch: create another one with client.watch()")
         self._is_entered = True
         if self._subscription.error is not None:
             # The watch object is being entered a second time, so restart it from its original start revision.
@@ -151,7 +151,7 @@ class Watch(EnteredAsync):
         if subscription.is_paused:
             self._driver.resume(subscription)
         if subscription.waiter is not None:
-            raise self._driver.loop.busy("another task already waits for this watch")
+            raise self._driver.loop.busy("another task is already waiting on this watch")
 
     async def wait(self) -> None:
         """Wait until there are batches. Raises the error that ended the watch."""

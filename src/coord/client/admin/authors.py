@@ -75,7 +75,7 @@ def request(writes: Sequence[tuple[bytes, int]], skipped: Iterable[int] = ()) ->
 def of_older_node(connection: Connection | None) -> AuthorsResponse:
     """Return a substitute response, without any authors, for a node that is too old to support this request."""
     name = connection.hello.name if connection is not None and connection.hello is not None else "the node"
-    return AuthorsResponse({}, [Silent(0, name, "it runs an older release, which cannot ask the other members")])
+    return AuthorsResponse({}, [Silent(0, name, "it runs an older release, which cannot query the other members")])
 
 
 def why_unknown(silent: Iterable[Silent]) -> str:

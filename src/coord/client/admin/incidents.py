@@ -68,7 +68,7 @@ def request(
 ) -> Request[IncidentsResponse]:
     """Ask one node for the incidents of all members."""
     if bool(lock) + bool(service) + bool(key) > 1:
-        raise ValueError("give only one of lock, service and key")
+        raise ValueError("pass only one of lock=, service= and key=")
     arguments: list[Any] = [integer(limit), bool(with_evidence)]
     # Send the name of the lock, service or key only if the caller filters by one, for compatibility. Nodes before 0.5
     # reject a request with a name, and nodes before 0.8 reject the further argument that marks it as a service or a

@@ -39,9 +39,9 @@ class QuotaListResponse:
 def quota_set(prefix: Key, bytes_max: int | None, keys_max: int | None) -> Request[None]:
     """Replace the limits of a prefix. Raises `TypeError` or `ValueError`."""
     if bytes_max is None and keys_max is None:
-        raise ValueError("a quota needs bytes_max or keys_max; quota_remove removes one")
+        raise ValueError("a quota needs bytes_max, keys_max or both; to remove a quota, call quota_remove()")
     if any(limit is not None and integer(limit) < 1 for limit in (bytes_max, keys_max)):
-        raise ValueError("a limit of a quota is at least 1, or None for no limit")
+        raise ValueError("bytes_max and keys_max must be at least 1, or None for no limit")
     return _change(prefix, bytes_max or 0, keys_max or 0)
 
 

@@ -50,7 +50,7 @@ class UserLeasesResponse:
 def user_limit(name: str, *limits: int | None) -> Request[AuthResponse]:
     """Change the limits of a user, given in the order of the fields of `Limits`. None leaves a limit unchanged."""
     if any(limit is not None and integer(limit) < 0 for limit in limits):
-        raise ValueError("a limit cannot be negative: 0 removes it, and None keeps it")
+        raise ValueError("a limit must not be negative: pass 0 to remove the limit, or None to leave it unchanged")
     return auth_change(Op.USER_LIMIT, name, *(KEEP if limit is None else integer(limit) for limit in limits))
 
 

@@ -36,7 +36,10 @@ With less, the answer could come too late, and a definite refusal would turn int
 REFUSALS_BEFORE_MOVING: Final = 2
 """After a node has refused this many calls in a row, the client switches nodes. If the node says that it has no leader
 or lags behind, one refusal is enough."""
-NO_PROFILE: Final = "this client has no profile: if the cluster has given you one, name that file in COORD_PROFILE"
+NO_PROFILE: Final = (
+    "this client has no profile (a file with endpoints and credentials): if you were given one for the cluster, set "
+    "COORD_PROFILE to its path"
+)
 ALL_FOREIGN: Final = "every endpoint belongs to another cluster"
 _ALL_FOREIGN_ADVICE: Final = (
     "If a node has lost its data, bring that data back or restore a backup. Restart this program only if the other "
@@ -113,11 +116,11 @@ def parse_endpoint(text: str) -> Endpoint:
         host, closed, tail = address[1:].partition("]")
         port_text = tail.removeprefix(":")
         if not closed or (tail and not tail.startswith(":")):
-            raise ValueError(f"endpoint {text!r}: an IPv6 address is written [address]:port")
+            raise ValueError(f"endpoint {text!r}: an IPv6 address must be written as [address]:port")
     else:
         host, _, port_text = address.partition(":")
         if ":" in port_text:
-            raise ValueError(f"endpoint {text!r}: an IPv6 address is written [address]:port")
+            raise ValueError(f"endpoint {text!r}: an IPv6 address must be written as [address]:port")
     if not host or "/" in address:
         raise ValueError(f"endpoint {text!r}: expected host:port")
     if not port_text and address.endswith(":"):
@@ -136,7 +139,9 @@ def _refuse_login(text: str) -> None:
     """Raise `ValueError` if an endpoint contains a secret or a `user@` part, without echoing it in the message."""
     refuse_secret("an endpoint", text)
     if "@" in text:
-        raise ValueError("an endpoint has no user and no password: give them by --user, or as user= and password=")
+        raise ValueError(
+            "an endpoint must not contain a user name or password: pass them with --user, or as user= and password="
+        )
 
 
 def parse_endpoints(endpoints: str | Sequence[str] | None) -> list[Endpoint]:
@@ -331,9 +336,9 @@ class Rotation:
         """
         if self.was_reached and not self._has_reported_foreign and all(map(self._is_foreign, self.endpoints)):
             self._has_reported_foreign = True
-            show(f"{ALL_FOREIGN}, which this client does not follow: {self.explain()}. {_ALL_FOREIGN_ADVICE}")
+            show(f"{ALL_FOREIGN}, and this client will not switch to it: {self.explain()}. {_ALL_FOREIGN_ADVICE}")
         elif self._failed_in_row == len(self.targets):
-            LOG.warning("no endpoint can be reached; the client goes on trying: %s", self.explain())
+            LOG.warning("no endpoint can be reached; the client keeps trying: %s", self.explain())
 
     def _is_foreign(self, given: Endpoint) -> bool:
         """Return whether a configured endpoint leads only to another cluster.

@@ -106,7 +106,9 @@ def read_profile(path: str | os.PathLike[str]) -> Profile:
         with file.open("rb") as opened:
             data = opened.read(_FILE_BYTES_MAX + 1)
         if len(data) > _FILE_BYTES_MAX:
-            raise ValueError("it has more than 1 MiB: name a TOML file with endpoints and credentials")
+            raise ValueError(
+                "the file is larger than 1 MiB: a profile must be a TOML file with endpoints and credentials"
+            )
         table = parse_toml(decode_text(data))
         texts = _texts_in(table)
         endpoints = _endpoints_in(table)
@@ -138,8 +140,8 @@ def check_namespace(namespace: str) -> str:
     """Validate a namespace and return it. It may be empty. Raises `ValueError` if it is invalid."""
     if not namespace.isprintable() or namespace != namespace.strip() or len(namespace.encode()) > NAMESPACE_BYTES_MAX:
         raise ValueError(
-            f"a namespace is printable text of at most {NAMESPACE_BYTES_MAX} bytes without a space at either end, "
-            "such as shop/"
+            f"a namespace must be printable text of at most {NAMESPACE_BYTES_MAX} bytes without leading or trailing "
+            "spaces, such as shop/"
         )
     return namespace
 
@@ -165,20 +167,21 @@ def _texts_of_host(members_file: Path, *, has_certificate: bool) -> dict[str, st
 def _texts_in(table: Mapping[str, Any]) -> dict[str, str]:
     if unknown := sorted(table.keys() - {"endpoints", *_TEXT_KEYS}):
         raise ValueError(
-            f"{redacted_repr(unknown[0])} is no key of a profile: it takes endpoints, {', '.join(_TEXT_KEYS)}"
+            f"unknown setting {redacted_repr(unknown[0])}: the settings of a profile are endpoints, "
+            f"{', '.join(_TEXT_KEYS)}"
         )
     texts = {key: table.get(key, "") for key in _TEXT_KEYS}
     for key, text in texts.items():
         if not isinstance(text, str):
-            raise ValueError(f"{key} must be a text in quotes")
+            raise ValueError(f"{key} must be a quoted string")
         # Reject damaged PEM text here. Otherwise a private key would be treated as a file path, and appear in error
         # messages.
         if key in _PEM_KEYS and _PEM_MARK not in text and not text.isprintable():
-            raise ValueError(f"{key} must be a path, or a text that begins with {_PEM_MARK.strip()}")
+            raise ValueError(f"{key} must be a file path, or PEM data that begins with {_PEM_MARK.strip()}")
     check_namespace(texts["namespace"])
     for key, needed in (("cert", "key"), ("key", "cert"), ("password", "user")):
         if texts[key] and not texts[needed]:
-            raise ValueError(f"it has {key}, so it needs {needed} too")
+            raise ValueError(f"{key} is set, so {needed} must be set too")
     return texts
 
 
@@ -186,14 +189,14 @@ def _endpoints_in(table: Mapping[str, Any]) -> tuple[str, ...]:
     found = table.get("endpoints")
     found = found.split(",") if isinstance(found, str) else found
     if not isinstance(found, list) or not all(isinstance(text, str) for text in found):
-        raise ValueError('it needs a line such as: endpoints = ["https://10.0.0.1:7379"]')
+        raise ValueError('endpoints must be set to a list of strings, such as: endpoints = ["https://10.0.0.1:7379"]')
     return tuple(filter(None, map(str.strip, found)))
 
 
 def render_profile(profile: Profile) -> str:
     """Return the text of a profile's file. It has secrets, so only its owner should be able to read the file."""
     lines = [
-        "# A profile of coord: name this file in COORD_PROFILE. Whoever can read it has its user's permissions.",
+        "# A coord profile: set COORD_PROFILE to this file's path. Anyone who can read it has its user's permissions.",
         f"endpoints = {render_value(profile.endpoints)}",
         *(f"{key} = {_quoted(text)}" for key in _TEXT_KEYS if (text := getattr(profile, key.replace("-", "_")))),
     ]

@@ -23,7 +23,7 @@ PROFILE_LOG: Final = LOG.getChild("profile")
 FOLLOW_VARIABLE: Final = "COORD_FOLLOW_MEMBERS"
 NAMESPACE_VARIABLE: Final = "COORD_NAMESPACE"
 _BOOLEANS: Final = {"": True, "true": True, "t": True, "1": True, "false": False, "f": False, "0": False}
-_KEPT: Final = "the client keeps its last good profile: %s"
+_KEPT: Final = "cannot reload the profile, so the client keeps using the last valid version: %s"
 
 
 @define(eq=False, getstate_setstate=False)
@@ -86,7 +86,7 @@ class ProfileFile:
         try:
             written_ns = _written_ns(self.profile.path)
             if not written_ns:
-                raise ValueError(f"profile {self.profile.path}: the file is gone")
+                raise ValueError(f"profile {self.profile.path}: the file no longer exists")
             self._adopt(read_profile(self.profile.path).overridden_by(self.given))
         except ValueError as error:
             if self._error != str(error):
@@ -103,11 +103,13 @@ class ProfileFile:
         if new == old:
             return
         if lost := _lost_part(old, new):
-            raise ValueError(f"profile {new.path}: it has no {lost} any more; if that is meant, restart this program")
+            raise ValueError(f"profile {new.path}: it no longer sets {lost}; if that is intended, restart this program")
         if new.namespace != old.namespace:
             # Refuse to change the namespace of a running client. Its locks and watches are in the old namespace, where
             # the new credentials may have no permissions.
-            raise ValueError(f"profile {new.path}: its namespace has changed; if that is meant, restart this program")
+            raise ValueError(
+                f"profile {new.path}: its namespace has changed; if that is intended, restart this program"
+            )
         endpoints = parse_endpoints(new.endpoints)
         if (tls := new.tls(verify=self.verify)) != self.tls:
             self._context = _context_of(tls)

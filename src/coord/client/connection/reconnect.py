@@ -70,8 +70,8 @@ _NEXT_DIAL_DIVISOR: Final = 6
 this."""
 _OTHER_SCHEME_TIMEOUT_S: Final = 1.0
 _REPLACED: Final = (
-    "cluster %x at %s has replaced cluster %x, and this client goes on with it. %s, up to revision %d, may be missing "
-    "there"
+    "cluster %x at %s has replaced cluster %x, and this client has switched to it. %s, up to revision %d, may be "
+    "missing from the new cluster"
 )
 _AUTHENTICATE: Final = int(Method.AUTHENTICATE)
 
@@ -409,7 +409,7 @@ class Reconnector:
             # A client that has never connected fails immediately if retrying cannot help. The error is also stored,
             # because this attempt may end before the program makes its first call.
             if not rotation.was_reached and rotation.is_hopeless:
-                self._refuse(rotation.error("no endpoint reached"))
+                self._refuse(rotation.error("no endpoint could be reached"))
             return False
         is_kept = False
         try:
@@ -448,11 +448,13 @@ class Reconnector:
         with self.driver.loop.within(timeout):
             messages = await link.recv_many()
         if not messages:
-            raise EndpointUnusable(f"no hello within {timeout:g} s", ConnectionCause.TIMED_OUT)
+            raise EndpointUnusable(
+                f"the server did not complete coord's handshake within {timeout:g} s", ConnectionCause.TIMED_OUT
+            )
         connection.round_trips_s = (self.driver.now() - sent_at,)
         hello = protocol.decode_message(messages[0])
         if not isinstance(hello, protocol.ServerHello):
-            raise ProtocolViolation("the first message is not a hello")
+            raise ProtocolViolation("the server's first message is not coord's handshake (hello)")
         self._check_cluster(hello, connection.endpoint)
         connection.member_id = hello.member_id
         connection.hello = hello
@@ -489,7 +491,7 @@ class Reconnector:
             # carried the old cluster id, so the node has refused this connection and we must dial again. On the next
             # connection, writes under the old client id are refused, which makes the client register again (S17, S38).
             self.driver.abort_links()  # S49: no further write may reach the replaced cluster
-            raise ProtocolViolation("another cluster has taken the place of this client's: connect again")
+            raise ProtocolViolation("this client's cluster was replaced by another one, so the client must reconnect")
         if core.own_cluster_id not in (0, hello.cluster_id):
             raise other_cluster(core.cluster_id, hello.cluster_id)
 
@@ -509,7 +511,7 @@ class Reconnector:
         has_written = core.sequencer.has_id
         if not core.follow(hello, is_chosen=tracker is not None and tracker.is_chosen(endpoint)):
             return False
-        loss = "Its acknowledged writes" if has_written else "What it has read"
+        loss = "This client's acknowledged writes" if has_written else "Data that this client has read"
         LOG.warning(_REPLACED, hello.cluster_id, endpoint, known, loss, revision)
         return True
 
@@ -572,7 +574,7 @@ class Reconnector:
             if answer is None:
                 raise EndpointUnusable(f"no answer to the login within {timeout:g} s", ConnectionCause.TIMED_OUT)
             if not isinstance(answer, protocol.Frame):
-                raise ProtocolViolation("the node stops")
+                raise ProtocolViolation("the node is shutting down")
             reply = answer.items[0]
             error = error_of(reply, hello) if len(reply) > 3 and reply[3] is not None else None
             if tracker is not None:

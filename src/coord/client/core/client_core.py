@@ -188,7 +188,7 @@ class ClientCore:
             self._finish(call, timed_out(call.timeout, call.is_in_doubt, call.refusal, call.doubt))
             return
         self.counters.retries += 1
-        LOG.debug(SENT_AGAIN, call.refusal or "its watch has moved")
+        LOG.debug(SENT_AGAIN, call.refusal or "its watch was interrupted, or has moved to another connection")
         _shorten(call, due)
         if call.is_register:
             # This call registers the client, to get the id that its writes need. It inherited its timeout from the
@@ -684,7 +684,9 @@ class ClientCore:
             elif type(message) is protocol.ShutdownNotice:
                 connection.is_leaving = True
         except (TypeError, ValueError, IndexError, KeyError, AttributeError) as error:
-            raise ProtocolViolation(f"not a message of coord.v1: {error}") from error
+            raise ProtocolViolation(
+                f"received a message that is not valid in the protocol coord.v1: {error}"
+            ) from error
 
     @property
     def own_cluster_id(self) -> int:

@@ -41,7 +41,7 @@ _BY_REFUSAL: Final[dict[type, type[RefusedInDoubt]]] = {
 def refused_in_doubt(refusal: Exception) -> RefusedInDoubt:
     """Wrap a refusal in an `OutcomeUnknown` that keeps the refusal's code and kind, and its class where possible."""
     # The refusal's message must come first, because an error's `kind` is derived from the start of its text.
-    text = f"{refusal}: the change was sent before, and may still be applied"
+    text = f"{refusal}: an earlier attempt had already sent the change, so it may still be applied"
     error = _BY_REFUSAL.get(type(refusal), RefusedInDoubt)(text)
     if isinstance(refusal, errors.ApiError):
         error.code = refusal.code

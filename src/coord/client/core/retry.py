@@ -162,7 +162,10 @@ def expired_in_doubt() -> OutcomeUnknown:
 
     The cluster has dropped its record of this client, so it would not recognize a duplicate.
     """
-    return OutcomeUnknown("the write may have been applied: the cluster no longer has this client's record")
+    return OutcomeUnknown(
+        "the write may or may not have been applied, and cannot be retried safely: the cluster has dropped the record "
+        "with which it detects this client's duplicate writes"
+    )
 
 
 def unanswered(endpoint: object, why: object) -> str:
@@ -192,7 +195,7 @@ def unreachable(timeout: float, rotation: Rotation) -> CoordError:
     """
     if why := rotation.why_not_ready:
         return Unavailable(why)
-    return rotation.error(f"no endpoint reached within {timeout:g} s")
+    return rotation.error(f"no endpoint could be reached within {timeout:g} s")
 
 
 def needs_login(error: Exception | None) -> bool:
@@ -210,9 +213,9 @@ def has_no_leader(error: ApiError) -> bool:
 
 def other_cluster(known: int, found: int) -> EndpointUnusable:
     """Return the error for an endpoint that belongs to another cluster, whose revisions and leases are unrelated."""
-    whose = f"it belongs to cluster {found:x}" if found else "it has no cluster yet"
+    whose = f"it belongs to cluster {found:x}" if found else "it does not belong to a cluster yet"
     cause = ConnectionCause.OTHER_CLUSTER if found else ConnectionCause.BUSY
-    return EndpointUnusable(f"cluster ID mismatch: {whose}, this client belongs to {known:x}", cause)
+    return EndpointUnusable(f"cluster ID mismatch: {whose}, but this client belongs to cluster {known:x}", cause)
 
 
 def is_outage(error: BaseException) -> bool:

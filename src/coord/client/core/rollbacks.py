@@ -19,8 +19,9 @@ from coord.protocol.ops import Method
 
 GONE_BACK: Final = "the cluster has gone back to an earlier state"
 WARNING: Final = (
-    f"{GONE_BACK}, as when its disks return from snapshots: this client has seen revision %d, and %s is now at "
-    "revision %d. Writes are lost, and fencing tokens repeat. Tell the cluster's operator"
+    f"{GONE_BACK}, for example because its disks were restored from snapshots: this client has seen revision %d, and "
+    "%s is now at revision %d. Writes have been lost, and fencing tokens will be reused. Report this to the cluster's "
+    "operator"
 )
 _MEMBER_LIST: Final = int(Method.MEMBER_LIST)
 

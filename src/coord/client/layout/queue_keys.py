@@ -197,9 +197,9 @@ def get_oldest(start: bytes, end: bytes, limit: int, *, keys_only: bool, revisio
 def checked_delay(seconds: float) -> float:
     """Validate a delay in seconds, and return it. Raises `TypeError` or `ValueError`."""
     if isinstance(seconds, bool) or not isinstance(seconds, int | float):
-        raise TypeError(f"a delay is a number of seconds, not {seconds!r:.40}")
+        raise TypeError(f"a delay must be a number of seconds, not {seconds!r:.40}")
     if not 0 <= seconds <= DELAY_S_MAX:
-        raise ValueError(f"a delay is 0 to {DELAY_S_MAX} seconds (30 days), not {seconds!r:.40}")
+        raise ValueError(f"a delay must be 0 to {DELAY_S_MAX} seconds (30 days), not {seconds!r:.40}")
     return seconds
 
 

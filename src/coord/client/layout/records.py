@@ -109,8 +109,9 @@ def decode(found: Sequence[KeyValue]) -> list[RunRecord]:
 def unreadable(found: KeyValue, expected: str) -> ValueError:
     """Return the error for a job's key whose value is not in the format that jobs write."""
     return ValueError(
-        f"the key {found.key.decode()!r} holds no {expected}: if another program owns it, choose another name. "
-        "Otherwise save its value, and delete it only if the job may repeat a run"
+        f"the key {found.key.decode()!r} does not contain the job's {expected} in a valid format: if another program "
+        "owns the key, choose another name for the job. Otherwise save its value, and delete the key only if it is "
+        "acceptable for the job to repeat a run"
     )
 
 

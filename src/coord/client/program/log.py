@@ -13,7 +13,7 @@ from typing import Final
 LOG: Final = logging.getLogger("coord.client")
 LOG.addHandler(logging.NullHandler())
 
-SENT_AGAIN: Final = "a call is sent again: %s"
+SENT_AGAIN: Final = "retrying a request: %s"
 
 
 def warn(text: str) -> None:

@@ -11,20 +11,24 @@ from typing import TYPE_CHECKING, Any, ClassVar, NoReturn
 def refuse_another_run() -> NoReturn:
     """Raise `RuntimeError` because the client belongs to another run of an event loop."""
     raise RuntimeError(
-        "this client belongs to another trio.run or asyncio.run: connect in each one, or have this one called "
-        "there (trio.from_thread.run, asyncio.run_coroutine_threadsafe)"
+        "this client was created in another event loop (another trio.run or asyncio.run): connect separately in each "
+        "loop, or run the call in the client's loop with trio.from_thread.run or asyncio.run_coroutine_threadsafe"
     )
 
 
 def require_exactly_once(exactly_once: bool) -> None:
     """Raise `ValueError` if the client was made with `exactly_once=False`, which is unsafe for sessions and locks."""
     if not exactly_once:
-        raise ValueError("a session needs a client with exactly_once=True, or a late write could undo a lock")
+        raise ValueError(
+            "a session needs a client with exactly_once=True, because otherwise a delayed write could undo a lock"
+        )
 
 
 def true_with_warning(remedy: str) -> bool:
     """Warn and return True. This is for the `__bool__` of an object that a program may wrongly expect to be falsy."""
-    warnings.warn(f"this object is always true: {remedy}, or test `is not None`", RuntimeWarning, stacklevel=3)
+    warnings.warn(
+        f"this object is always true in a condition: {remedy}, or test `is not None`", RuntimeWarning, stacklevel=3
+    )
     return True
 
 
@@ -49,8 +53,8 @@ class Unpicklable:
 
     def __reduce__(self) -> NoReturn:
         raise TypeError(
-            "this object belongs to its client's process, and cannot be pickled: give the other process the endpoints, "
-            "or the client of connect_sync, and make the object there"
+            "this object belongs to its client's process, and cannot be pickled: pass the endpoints, or a client from "
+            "connect_sync(), to the other process, and create the object in that process"
         )
 
 
@@ -83,4 +87,4 @@ class EnteredAsync:
             raise AttributeError(f"{name!r} cannot be used before the block is entered: write `{self.usage}`")
 
     def _refuse(self, way: str) -> NoReturn:
-        raise TypeError(f"this cannot be used with {way}: write `{self.usage}`")
+        raise TypeError(f"this object cannot be used with {way}: write `{self.usage}`")

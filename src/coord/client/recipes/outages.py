@@ -33,7 +33,7 @@ def why_unanswered(core: ClientCore) -> str:
 def report_wait(name: str, error: BaseException, before: BaseException | None) -> None:
     """Warn that `name` is waiting for the cluster, unless the previous error, `before`, had the same type."""
     if type(error) is not type(before):
-        WAIT_LOG.warning("%s waits for the cluster: %s", name, error)
+        WAIT_LOG.warning("%s is waiting for the cluster: %s", name, error)
 
 
 class LimitWait:
@@ -66,7 +66,11 @@ def polling_at_limit() -> Iterator[None]:
     except errors.ResourceExhausted as error:
         if not is_at_limit(error):
             raise
-        WAIT_LOG.warning("a view has no watch, and reads again and again until it gets one: %s", error)
+        WAIT_LOG.warning(
+            "a view cannot open its watch because of a per-user limit, so it polls the keys until a watch is accepted: "
+            "%s",
+            error,
+        )
 
 
 def _is_transient(error: BaseException) -> bool:
@@ -84,7 +88,7 @@ def raise_unless_transient(name: str, error: BaseException, before: BaseExceptio
         error = error.exceptions[0]
     if not _is_transient(error):
         raise error
-    LOG.info("%s begins again: %s", name, error)
+    LOG.info("%s is starting over after an error: %s", name, error)
     if is_outage(error):
         report_wait(name, error, before)
     return error

@@ -45,7 +45,9 @@ def current_task() -> tuple[int, object]:
 def require_threads() -> None:
     """Raise `RuntimeError` if the interpreter is shutting down, when waiting for another thread would hang forever."""
     if sys.is_finalizing():
-        raise RuntimeError("the program is ending: no thread runs any more")
+        raise RuntimeError(
+            "the client cannot be used while the Python interpreter is shutting down, because threads no longer run"
+        )
 
 
 def start(work: Callable[..., object], *arguments: object, name: str | None = None) -> None:

@@ -114,7 +114,9 @@ class BlockingWatch:
         until = ends_at(timeout)
         forks.count()
         if self._is_awaited:
-            raise ValueError("somebody waits for this watch already: make another one")
+            raise ValueError(
+                "another thread or task is already waiting on this watch: create a separate watch with client.watch()"
+            )
         try:
             self._is_awaited = True
             if self._is_closed:
@@ -138,7 +140,9 @@ class BlockingWatch:
         """Return a revision up to which all events have arrived; an empty batch follows them."""
         forks.count()
         if self._is_awaited:
-            raise ValueError("somebody waits for this watch already: make another one")
+            raise ValueError(
+                "another thread or task is already waiting on this watch: create a separate watch with client.watch()"
+            )
         self.start(timeout)
         return self._calls.run(lambda _: cast("Watch", self._watch).request_progress(timeout=timeout))
 
@@ -161,7 +165,10 @@ def _end_forgotten(calls: BlockingDriver, watch: Watch, fork_count: int) -> None
     if fork_count == forks.count() and not calls.is_closed and watch._subscription.error is None:
         calls.post(partial(watch.close, ClientClosed(_CLOSED)))
         key = watch._subscription.state.key.decode(errors="backslashreplace")
-        warn(f"nothing refers to the watch of {key!r} any more, so it ends: use it in a `with` block, or close() it")
+        warn(
+            f"the watch of {key!r} was garbage collected while it was still open, so it is cancelled: use it in a "
+            "`with` block, or close() it"
+        )
 
 
 async def _await_batch(driver: Driver, watch: Watch, until: float) -> None:

@@ -62,7 +62,7 @@ class DoubleBarrier(AbstractAsyncContextManager["DoubleBarrier"]):
         self._scope = session.driver.loop.scope()
 
     def __bool__(self) -> bool:
-        return true_with_warning("enter it to wait for the others")
+        return true_with_warning("enter it with `async with` to wait for the other parties")
 
     async def __aenter__(self) -> DoubleBarrier:
         session = self._session

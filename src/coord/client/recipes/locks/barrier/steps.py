@@ -67,7 +67,7 @@ class Party:
     outage: CoordError | None = field(default=None, init=False)
     _gathered: dict[bytes, int] = field(factory=dict, init=False)
     """The keys of all parties that entered the barrier together with this party, mapped to their create revisions."""
-    advice: ClassVar[str] = "a session is one party, so use a session for each task"
+    advice: ClassVar[str] = "a session counts as one party of a barrier, so use a separate session for each task"
 
     def clone(self, lease_deadline: LeaseDeadline) -> Party:
         """Return a fresh party for the same barrier, whose key uses the given lease."""
@@ -97,7 +97,9 @@ class Party:
             # Check that this participant's key still exists. Only the read above can show that (S20): if the put was
             # retried, its response may be a replay of the first attempt's, and the key may have been deleted since.
             if not self.create_revision or present.get(self.key) != self.create_revision:
-                raise SessionLost(f"{self.name} cannot be entered: the key of this party was deleted while it waited")
+                raise SessionLost(
+                    f"{self.name} cannot be entered: this participant's key was deleted while it was waiting"
+                )
             gathered = _decode_round(self.prefix, last_round)
             if gathered.get(self.key) == self.create_revision:
                 self._gathered = gathered
@@ -173,7 +175,7 @@ def _decode_round(prefix: bytes, kv: KeyValue | None) -> dict[bytes, int]:
 def party_of(lease_deadline: LeaseDeadline, name: Key, parties: int) -> Party:
     """Return a `Party` for the double barrier `name`. Raises `ValueError` if `parties` is out of range."""
     if not 1 <= integer(parties) <= PARTIES_MAX:
-        raise ValueError(f"a double barrier has 1 to {PARTIES_MAX} parties, not {parties}")
+        raise ValueError(f"a double barrier must have 1 to {PARTIES_MAX} parties, not {parties}")
     barrier = key_bytes(name)
     shown = f"double barrier {barrier.decode('utf-8', 'backslashreplace')!r}"
     return Party(lease_deadline, shown, barrier + b"/party/", parties)

@@ -74,7 +74,7 @@ class BlockingDoubleBarrier(Bridged[DoubleBarrier], AbstractContextManager["Bloc
         self._party = party
 
     def __bool__(self) -> bool:
-        return true_with_warning("enter it to wait for the others")
+        return true_with_warning("enter it with `with` to wait for the other parties")
 
     def _bridge(self) -> Entered[DoubleBarrier]:
         session = self._session
@@ -86,7 +86,10 @@ class BlockingDoubleBarrier(Bridged[DoubleBarrier], AbstractContextManager["Bloc
 
     def _after_success(self) -> None:
         if self._session.driver.is_closed:
-            raise ClientClosed("the client is closed, so the other parties may still be in their blocks")
+            raise ClientClosed(
+                "the client is closed, so it cannot wait for the other parties to leave the barrier: they may still be "
+                "working"
+            )
 
     def _new_barrier(self, task: object, portal: Portal) -> DoubleBarrier:
         return DoubleBarrier(self._session._holder_on(portal), self._party, task)

@@ -44,4 +44,4 @@ class Leadership(Ownership):
         """
         self._session.driver.require_own_run()
         self.check()
-        await self._resign("it was resigned")
+        await self._resign("this leader has resigned")

@@ -43,4 +43,4 @@ class BlockingLeadership(BlockingOwnership):
         Raises `LeadershipLost` if the leadership is lost already.
         """
         self.check()
-        self.leave("it was resigned")
+        self.leave("this leader has resigned")

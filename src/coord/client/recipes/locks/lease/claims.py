@@ -22,7 +22,7 @@ from coord.errors import PermissionDenied
 TAKES_TURNS: Final = object()
 """The value of `Claim.shared` for exclusive locks. Tasks of one session that want the same exclusive lock always queue
 up for it, even if they use different lock objects."""
-HELD_HERE: Final = "another task or thread of this process holds or awaits it"
+HELD_HERE: Final = "another task or thread of this process holds it or is waiting for it"
 
 
 class Claimant(Protocol):
@@ -135,7 +135,9 @@ class Claims:
                 raise reentry_error(claimant.name, "" if claim.shared is TAKES_TURNS else f"; {claimant.advice}")
             last = next(reversed(queue.values()))
             if last.shared is not claim.shared and not last.is_pending_delete:
-                raise ValueError(f"another task of this session holds or awaits {claimant.name}: {claimant.advice}")
+                raise ValueError(
+                    f"another task of this session already holds or is waiting for {claimant.name}: {claimant.advice}"
+                )
         queue[id(claimant)] = claim
         self._queues[claimant.key] = queue
         self._by_task[claimant.key, claim.task] = claim
@@ -215,9 +217,15 @@ class Claims:
 
 def claim_timeout_cause(claims: Claims, claimant: Claimant) -> str:
     """Return a text that explains why a task timed out in its session's local queue for the key of `claimant`."""
-    return "the key of an earlier try is not removed yet" if claims.has_pending_delete(claimant.key) else HELD_HERE
+    return (
+        "the key left by an earlier attempt to acquire it has not been deleted yet"
+        if claims.has_pending_delete(claimant.key)
+        else HELD_HERE
+    )
 
 
 def reentry_error(name: str, advice: str = "") -> ValueError:
     """Return the error for a task that asks for a lock that it already holds or awaits, which would deadlock."""
-    return ValueError(f"this task already holds or awaits {name}: leave that block first{advice}")
+    return ValueError(
+        f"this task already holds or is waiting for {name}: exit the `with` block that requested it first{advice}"
+    )

@@ -14,6 +14,7 @@ from coord.client.recipes.outages import PAUSE_S, report_wait
 from coord.client.requests import KEEP_ALIVE_ATTEMPTS_PER_TTL, Request
 from coord.client.steps import Answer, CallCluster, Pause, Reply, Steps
 from coord.errors import CoordError, PermissionDenied, SessionLost
+from coord.matched_texts import SESSION_OF_OTHER_USER
 from coord.protocol.lost_sessions import LossCause
 from coord.runtime import forks
 from coord.types import LeaseId
@@ -121,7 +122,7 @@ class LeaseDeadline:
     def note_ended(self) -> None:
         """Mark the lease as lost, because the cluster has reported that it no longer exists."""
         if not self.is_lost:
-            self.lose("the cluster has ended its lease", LossCause.ENDED)
+            self.lose("its lease has expired or was revoked", LossCause.ENDED)
 
     @property
     def is_lost(self) -> bool:
@@ -135,7 +136,7 @@ class LeaseDeadline:
                 self.lose(f"no renewal of its lease was acknowledged in time (TTL {self.ttl_s} s){text}", cause)
             elif self.is_inherited:
                 # S21: after a fork, the lease stays with the parent. Parent and child must not both hold its locks.
-                self.why_lost = "it belongs to the process that this one was forked from"
+                self.why_lost = "it was opened before a fork and belongs to the parent process"
         return bool(self.why_lost)
 
     @property
@@ -157,7 +158,7 @@ class LeaseDeadline:
 def _is_session_of_other_user(error: CoordError, lease: LeaseId) -> bool:
     # This case is recognized by the text of the error. It has no error kind of its own, because programs that check for
     # `PERMISSION_DENIED` would then miss it.
-    return isinstance(error, PermissionDenied) and f": lease {lease:x} is a session of another user" in error.text
+    return isinstance(error, PermissionDenied) and f": lease {lease:x}{SESSION_OF_OTHER_USER}" in error.text
 
 
 def call_with_lease(
@@ -181,7 +182,7 @@ def call_with_lease(
         # So after this error the session holds nothing, and can safely be marked as lost. Recipes that open a new
         # session after a loss then recover by themselves.
         if _is_session_of_other_user(error, lease_deadline.lease):
-            lease_deadline.lose("the client has changed its user")
+            lease_deadline.lose("the client is now logged in as a different user than the one who opened the session")
         lease_deadline.check()
         raise
     lease_deadline.check()

@@ -110,7 +110,12 @@ class Renewals:
             if session.remaining_s < session.ttl_s / 2:
                 self.counters.sessions_in_danger += 1
                 cause = session.lease_deadline.explain_delay()
-                LOG.warning("session %x is in danger: lost in %.1f s%s", session.lease, session.remaining_s, cause)
+                LOG.warning(
+                    "session %x will be lost in %.1f s unless its lease is renewed; the renewal is late%s",
+                    session.lease,
+                    session.remaining_s,
+                    cause,
+                )
             # Schedule the next renewal now, so that it is sent on time even if this request hangs.
             self._due[session] = now + session.lease_deadline.ttl_s / RENEWALS
         return [batch[start : start + LEASES_PER_REQUEST] for start in range(0, len(batch), LEASES_PER_REQUEST)]

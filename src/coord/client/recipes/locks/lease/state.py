@@ -27,7 +27,7 @@ class LeaseState(Unpicklable, ABC):
     def _note_entry(self) -> None:
         """Record that the session is being entered. Raises `ValueError` if it was entered before."""
         if self._was_entered:
-            raise ValueError("a session can only be entered once: make another one with client.session()")
+            raise ValueError("a session can only be entered once: create a new one with client.session()")
         self._was_entered = True
 
     @property

@@ -50,7 +50,10 @@ class BlockingLeaseHolder(LeaseState, Bridged[LeaseHolder]):
         """
         self.check()
         if self._inner is None or self._inner.driver is not portal.driver:
-            raise RuntimeError("a destructor cannot use this session here: open a session in the program's own code")
+            raise RuntimeError(
+                "this session cannot be used from a destructor (__del__) at this point: open and use a session in the "
+                "program's regular code instead"
+            )
         return self._inner
 
     def _begin(self, terms: Terms, asker: Asker, portal: Portal) -> Acquisition[Ownership]:

@@ -62,7 +62,10 @@ class Watchdog:
             # A client that is closed cleanly stops the watchdog before its event loop closes. So a closed loop with an
             # active watchdog means that the program never closed the client.
             if self._is_loop_closed() and self._warn_after_s is not None:
-                warn("an event loop was closed before its client, whose locks and waits now end with their TTL")
+                warn(
+                    "an event loop was closed while its coord client was still open, so that client's locks and places "
+                    "in lock queues are released only when their TTL expires: close the client first"
+                )
                 return
             self._check(self.stalls.sleeps[-1], warn_after_s)
 
@@ -76,7 +79,10 @@ class Watchdog:
         sleep.watched_s += TICK_S
         if sleep.watched_s >= warn_after_s and sleep is not self._warned:
             self._warned = sleep
-            LOG.warning("sessions are in danger: so far, %s", self.stalls.describe(sleep))
+            LOG.warning(
+                "sessions may expire, because their leases are not being renewed: so far, %s",
+                self.stalls.describe(sleep),
+            )
 
 
 def place_of(innermost: FrameType | None) -> str:

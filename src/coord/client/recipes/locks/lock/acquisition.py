@@ -462,7 +462,7 @@ class Acquisition(ABC, Generic[OwnershipT]):
     def _timeout(self, kind: type[LockTimeout], cause: object) -> LockTimeout:
         if kind is LockTaken and any(one.is_held for one in holdings_of(self._holders, self.asker, self.terms)):
             kind = TakenByCaller
-            cause = "this thread has taken it by acquire(), and nobody has released it"
+            cause = "this thread already acquired it with acquire(), and it has not been released"
         text = f"{self._contender.name} was not acquired within {self.terms.wait:g} s"
         return kind(f"{text}: {cause}" if cause else text)
 

@@ -66,7 +66,7 @@ class BlockScope:
         # An async generator may exit the block in another task: asyncio closes a dropped generator in a new task.
         if not is_in_async_generator():
             holder = self._loop.name_of(task)
-            raise RuntimeError(f"{name} is held by {holder}: the task that entered it has to leave it")
+            raise RuntimeError(f"{name} is held by {holder}: only the task that entered its block may exit that block")
         self._has_ended = True
         # Trio raises `RuntimeError` if another task exits a scope. That is ignored, because Trio does not support
         # generators that yield inside a cancel scope anyway.

@@ -25,7 +25,7 @@ Function = TypeVar("Function", bound=Callable[..., Any])
 _current: Final[ContextVar[Any]] = ContextVar("lock")
 _ADDRESS: Final = re.compile(r" at 0x[0-9a-fA-F]+>")
 """Matches the memory address in Python's default `repr`, as in `<Account object at 0x7f...>`."""
-_PLACE: Final = "write the lock directly above `def`, below other decorators"
+_PLACE: Final = "put the lock decorator directly above `def`, below all other decorators"
 _FUNCTIONS: Final = FunctionType, BuiltinFunctionType, MethodType, partial
 _VARIADIC: Final = frozenset((inspect.Parameter.VAR_POSITIONAL, inspect.Parameter.VAR_KEYWORD))
 
@@ -48,7 +48,10 @@ class CurrentLock(Fence, Protocol):
 def current_lock() -> CurrentLock:
     """Return the lock held by the innermost running function that is decorated with a lock, for use as `fence=`."""
     if (lock := _current.get(None)) is None:
-        raise RuntimeError("current_lock() works only inside a function with @client.lock(…), and in its thread")
+        raise RuntimeError(
+            "current_lock() works only inside a function that is decorated with @client.lock(…), and only in the "
+            "thread that runs it"
+        )
     return cast("CurrentLock", lock)
 
 
@@ -86,7 +89,7 @@ def decorate(function: Function, names: Sequence[Key], locks: Locks) -> Function
         _check_fields(fields, signature.parameters)
     is_async = inspect.iscoroutinefunction(function)
     if not (is_async or hasattr(locks.named(formats), "acquire")):
-        raise TypeError(f"a lock of the async client decorates only an async function, not {function!r:.60}")
+        raise TypeError(f"a lock of the async client can only decorate an async function, not {function!r:.60}")
 
     def lock_for(arguments: tuple[Any, ...], options: dict[str, Any]) -> Any:
         values = options
@@ -130,10 +133,13 @@ def _require_function(function: object) -> None:
     # and would bypass a lock that wraps the object. Cython functions have a type of their own, and are recognized by
     # `__code__`.
     if not (isinstance(function, _FUNCTIONS) or hasattr(type(function), "__code__")):
-        raise TypeError(f"a lock decorates a function, not {function!r:.60}: {_PLACE}")
+        raise TypeError(f"a lock can only decorate a function, not {function!r:.60}: {_PLACE}")
     inner = inspect.unwrap(cast("Any", function))
     if inspect.isgeneratorfunction(inner) or inspect.isasyncgenfunction(inner):
-        raise TypeError(f"{function!r:.80} yields, so it would run after the release: enter the lock inside it")
+        raise TypeError(
+            f"{function!r:.80} is a generator, so its body would run after the lock is released: use a `with` or "
+            "`async with` block inside it instead of the decorator"
+        )
 
 
 def _signature_of(function: Callable[..., Any]) -> inspect.Signature:
@@ -170,7 +176,9 @@ def _fields_of(name: str, text: str) -> Iterator[str]:
         for *_, conversion in parts:
             Formatter().convert_field("", conversion)
     except ValueError as error:
-        raise ValueError(f"the lock's name {name!r} is no format string ({error}): double a brace to keep it") from None
+        raise ValueError(
+            f"the lock's name {name!r} is not a valid format string ({error}): for a literal brace, write it twice"
+        ) from None
     for _, field, spec, _ in parts:
         if field is not None:
             yield field
@@ -182,7 +190,10 @@ def _check_fields(fields: Sequence[tuple[str, str]], parameters: Collection[str]
     for name, field in fields:
         if re.split(r"[.\[]", field)[0] not in parameters:
             known = ", ".join(parameters) or "it has none"
-            raise ValueError(f"the lock's name {name!r} has {{{field}}}: name a parameter of the function ({known})")
+            raise ValueError(
+                f"the lock's name {name!r} contains {{{field}}}, which is not a parameter of the function: use one of "
+                f"its parameters ({known})"
+            )
 
 
 class _Formatter(Formatter):
@@ -196,10 +207,16 @@ class _Formatter(Formatter):
         # Refuse values whose text differs between processes, such as sets and objects that print their address. Each
         # process would silently lock a different name.
         if isinstance(value, set | frozenset):
-            raise TypeError(f"{{{field_name}}} is a set, whose order differs between processes: sort it")
+            raise TypeError(
+                f"{{{field_name}}} in the lock's name is a set, whose order differs between processes: pass a sorted "
+                "list instead"
+            )
         if not isinstance(value, str) and _ADDRESS.search(format(value)):
             kind = type(value).__name__
-            raise TypeError(f"{{{field_name}}} is of the class {kind}, which has no text for a lock's name: use its id")
+            raise TypeError(
+                f"{{{field_name}}} in the lock's name is of type {kind}, which has no stable string form: use an "
+                "attribute that identifies the object, such as its id"
+            )
         # The text of a dict, or of a nested set, depends on the order of its items, but this only warns. Refusing or
         # sorting the value would stop this process from taking the same lock as processes that run earlier releases.
         if _shows_dict_or_set(value, set()):
@@ -229,6 +246,6 @@ def _warn_once(name: str, field: str) -> None:
     Once per decorated function would be too often, because Django's `method_decorator` decorates again on every call.
     """
     warn(
-        f"{{{field}}} in the lock's name {name!r} has a dict or a set in it, "
-        "so equal values in another order take another lock: use single items of it, or sort it"
+        f"{{{field}}} in the lock's name {name!r} contains a dict or a set, so equal values in a different order would "
+        "acquire a different lock: use individual items of it in the name, or sort it"
     )

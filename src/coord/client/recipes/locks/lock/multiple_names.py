@@ -35,7 +35,10 @@ def in_order(contenders: Iterable[Contender]) -> list[Contender]:
     """
     by_name = {contender.prefix[:-1]: contender for contender in contenders}
     if len(by_name) > FENCES_MAX:
-        raise ValueError(f"a lock has at most {FENCES_MAX} names, not {len(by_name)}: use one name for a group of them")
+        raise ValueError(
+            f"at most {FENCES_MAX} names can be locked at once, but {len(by_name)} were given: use one name for a "
+            "whole group of them"
+        )
     return [by_name[name] for name in sorted(by_name)]
 
 
@@ -86,4 +89,7 @@ def confirm(contenders: Sequence[Contender], tries_once: bool) -> Steps[None]:
     """
     request = requests.txn([create_revision(one.key) == one.create_revision for one in contenders], [], [])
     if not (yield from contenders[0].send(request, tries_once)).answer.succeeded:
-        raise LockLost("the key of one lock was deleted during the wait for another")
+        raise LockLost(
+            "could not acquire all the locks: the key of one that was already held was deleted while waiting for "
+            "another"
+        )

@@ -108,13 +108,15 @@ def block_to_reenter(holdings: Sequence[Holding], asker: Asker, terms: Terms) ->
     for other, held in (one for one in holdings if one.is_held):
         if not other.is_acquire:
             advice = (
-                "; reentrant=True enters only the same names and kind of lock, by a block" if terms.is_reentrant else ""
+                "; reentrant=True only allows a nested `with` block for the same names and the same kind of lock"
+                if terms.is_reentrant
+                else ""
             )
             raise reentry_error(held.name, advice)
         if terms.wait is None:
             raise ValueError(
-                f"this thread already holds {held.name} by acquire(): release it first, "
-                "or give wait= if another thread will"
+                f"this thread already holds {held.name} through acquire(), so it would wait forever: release it first, "
+                "or pass wait= if another thread will release it"
             )
     return None
 

@@ -109,7 +109,7 @@ class Contender:
     _has_waited: bool = field(default=False, init=False)
     taken: ClassVar[type[LockTimeout]] = LockTaken
     """The exception class for a wait that timed out although the cluster was responding."""
-    advice: ClassVar[str] = "use a session for each task, as client.read_lock and client.semaphore do"
+    advice: ClassVar[str] = "use a separate session for each task, as client.read_lock and client.semaphore do"
 
     def __attrs_post_init__(self) -> None:
         self.key = contender_key(self.prefix, self.lease_deadline.lease)
@@ -208,7 +208,7 @@ class Contender:
                 delete = requests.delete_key(self.owner_key, KeyFence(self.owner_key, self.create_revision))
                 with suppress(CoordError):
                     yield from call(delete, _DELETE_TIMEOUT_S)
-                return "somebody has put its key without its lease"
+                return "its key was overwritten by a put without its lease"
             since = found.header.revision + 1
 
     def proclaim(self, value: bytes) -> Steps[Revision]:
@@ -231,7 +231,7 @@ class Contender:
         if (owner := (yield from self.find_owner())) is None:
             return (yield from self._describe_other_kind()) if self.has_waited else ""
         key = owner.key.decode("utf-8", "backslashreplace")
-        text = f"{key} has it{f', {owner.value[:100]!r}' if owner.value else ''}"
+        text = f"it is held under the key {key}{f' with the value {owner.value[:100]!r}' if owner.value else ''}"
         with suppress(ApiError, ClientError):
             reply = yield from self.send(requests.lease_time_to_live(owner.lease, False), tries_once=True)
             if reply.answer.holder is not None:
@@ -248,7 +248,10 @@ class Contender:
             first = (yield from self.send(question, tries_once=True)).answer
             if first is not None and first.key != self.key:
                 holder = f"; its holder is {printable(str(first.lease.holder))}" if first.lease.holder else ""
-                return f"{first.key.decode('utf-8', 'backslashreplace')} has it as another kind of lock{holder}"
+                return (
+                    "it is held as another kind of lock, under the key "
+                    f"{first.key.decode('utf-8', 'backslashreplace')}{holder}"
+                )
         return ""
 
     def is_fenced_off(self, error: BaseException | None) -> bool:
@@ -336,7 +339,10 @@ class Contender:
 
     def key_deleted(self) -> OwnershipLost:
         """Return the error to raise when the contender's key was deleted while it was waiting for the lock."""
-        return self.lost(f"{self.name} cannot be acquired: the key of this contender was deleted while it waited")
+        return self.lost(
+            f"{self.name} cannot be acquired: this client's key in the queue of waiters was deleted while it was "
+            "waiting"
+        )
 
     def put(self, request: Request[Answer], tries_once: bool) -> Steps[Reply[Answer]]:
         """Send a write that needs the lease. Raises `SessionLost` if the cluster has ended the lease."""
@@ -383,7 +389,7 @@ def election_of(lease_deadline: LeaseDeadline, name: Key, value: bytes) -> Conte
 def semaphore_of(lease_deadline: LeaseDeadline, name: Key, permits: int, value: bytes = b"") -> Contender:
     """Return a contender for one of the permits of a semaphore."""
     if integer(permits, "permits") < 1:
-        raise ValueError(f"a semaphore has at least one permit, not {permits}")
+        raise ValueError(f"a semaphore must have at least 1 permit, but permits is {permits}")
     prefix = _prefix_of(name)
     return Contender(
         lease_deadline, f"semaphore {_quoted(name)}", prefix, _PLAIN, value_bytes(value), permits, given_name=name

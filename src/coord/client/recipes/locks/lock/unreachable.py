@@ -73,4 +73,7 @@ def warn_of_unreachable(error: BaseException) -> None:
     global _next_warning_at  # noqa: PLW0603  # process-wide, as a program may open a client per task
     if (now := monotonic()) >= _next_warning_at:
         _next_warning_at = now + _WARNING_PAUSE_S
-        show(f"a lock is unreachable, so it may be free: {error}")
+        show(
+            "a lock could not be acquired because the cluster is unavailable or out of space, so the lock may in fact "
+            f"be free: {error}"
+        )

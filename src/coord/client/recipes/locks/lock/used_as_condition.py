@@ -11,7 +11,10 @@ import warnings
 from types import CodeType, FrameType
 from typing import Final
 
-ADVICE: Final = "a condition takes no lock: enter it by `with`, give wait=0 to try once, and catch LockTimeout"
+ADVICE: Final = (
+    "testing a lock in a condition does not acquire it: enter it with `with`; to try only once, pass wait=0 and catch "
+    "LockTimeout"
+)
 _TESTS: Final = ("POP_JUMP", "TO_BOOL", "UNARY_NOT", "PRECALL", "CALL")
 """The name prefixes of the bytecode instructions that `if`, `while`, `not` and `bool()` compile to."""
 

@@ -187,7 +187,9 @@ class BlockingInformer:
 
         async def wait(driver: Driver) -> Position:
             if driver.core is not self._driver.core:
-                raise RuntimeError("a view cannot be refreshed on the client's own thread, or while the program ends")
+                raise RuntimeError(
+                    "a view cannot be refreshed on the client's own thread, or while the program is exiting"
+                )
             # Check again on the client's thread, because `stop` only ends the waits that have begun there.
             self._require_open()
             return await self.cache._on(driver).catch_up.wait(seconds, deadline)

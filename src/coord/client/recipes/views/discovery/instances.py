@@ -51,8 +51,8 @@ def service_prefix(service: Key) -> bytes:
     """Return the prefix of the keys of a service's instances. Raises `ValueError` for an invalid name."""
     name = key_bytes(service)
     if not name or name.startswith(b"/") or name.endswith(b"/") or len(name) > SERVICE_BYTES_MAX:
-        rule = f"a name has 1 to {SERVICE_BYTES_MAX} bytes, and no / at its ends"
-        raise ValueError(f"{service!r} cannot name a service: {rule}")
+        rule = f"it must be 1 to {SERVICE_BYTES_MAX} bytes long, and must not begin or end with /"
+        raise ValueError(f"{service!r} is not a valid service name: {rule}")
     return name + b"/instance/"
 
 

@@ -34,7 +34,7 @@ class Picker:
     ) -> Instance | None:
         """Return one of `instances`, which are sorted by address; None if there is none."""
         if policy not in ("round_robin", "random", "least_used"):
-            raise ValueError(f"unknown policy {policy!r}: round_robin, random or least_used")
+            raise ValueError(f"unknown policy {policy!r}: use round_robin, random or least_used")
         if where is not None:
             if not callable(where):
                 raise wrong_type("where", "a function", where)
@@ -196,10 +196,13 @@ class ServiceView:
 
     def _why_none(self) -> str:
         if self._how_to_enter:
-            return f"the view of {self.service} knows no instances until it is entered: write `{self._how_to_enter}`"
+            return f"the view of {self.service} cannot be used before it is entered: write `{self._how_to_enter}`"
         if self._instances:
-            return f"no instance of {self.service} suits: {len(self._instances)} are registered, none passes `where`"
+            return (
+                f"no instance of {self.service} matches: {len(self._instances)} are registered, but none passes the "
+                "`where` filter"
+            )
         if self._stale_since is None:
             return f"no instance of {self.service} is registered"
         age_s = self._clock() - self._stale_since
-        return f"no instance of {self.service} was registered when the cluster was last heard, {age_s:.1f} s ago"
+        return f"no instance of {self.service} was registered at the last contact with the cluster, {age_s:.1f} s ago"

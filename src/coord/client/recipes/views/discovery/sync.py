@@ -63,7 +63,7 @@ class BlockingDiscovery(ServiceView, AbstractContextManager["BlockingDiscovery"]
         """
         if not self._how_to_enter:
             raise ValueError(
-                "a view serves all threads, and is entered only once: make another one with client.discover()"
+                "a view can be entered only once: share it between threads, or create a new one with client.discover()"
             )
         self._informer.cache.__enter__()
         self._how_to_enter = ""

@@ -43,7 +43,7 @@ class Observation(AbstractAsyncContextManager["Observation"]):
 
     async def __aenter__(self) -> Self:
         if self._is_entered:
-            raise ValueError("only one task at a time can use an observation: make another one with client.observe()")
+            raise ValueError("only one task at a time can use this observer: create another one with client.observe()")
         self._is_entered = True
         self._last = None
         self._has_yielded = False

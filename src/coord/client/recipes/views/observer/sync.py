@@ -46,7 +46,9 @@ class BlockingObservation(AbstractContextManager["BlockingObservation"]):
 
     def __enter__(self) -> Self:
         if self._is_entered:
-            raise ValueError("only one thread at a time can use an observation: make another one with client.observe()")
+            raise ValueError(
+                "only one thread at a time can use this observer: create another one with client.observe()"
+            )
         self._last = None
         self._has_yielded = False
         self._cache.__enter__()
@@ -83,5 +85,5 @@ class BlockingObservation(AbstractContextManager["BlockingObservation"]):
                 return owner
             left_s = until - real_time.monotonic()
             if left_s <= 0:
-                raise TimeoutError(f"no other owner within {timeout:g} s")
+                raise TimeoutError(f"the owner did not change within {timeout:g} s")
             self._cache.next(min(left_s, POLL_S), until)

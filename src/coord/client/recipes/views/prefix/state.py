@@ -98,11 +98,11 @@ class PrefixView(Mapping[bytes, bytes]):
 
     def _require_new(self) -> None:
         if self._is_entered:
-            raise ValueError("a view is entered only once: make another one with client.view()")
+            raise ValueError("a view can be entered only once: create a new one with client.view()")
 
     def _before_read(self) -> None:
         if not self._is_entered:
-            raise TypeError(f"this view knows no keys until it is entered: write `{self._usage}`")
+            raise TypeError(f"this view cannot be read before it is entered: write `{self._usage}`")
 
     def _copy(self) -> dict[bytes, bytes]:
         self._before_read()

@@ -23,7 +23,7 @@ HEAD_BYTES_MAX: Final = 8 * 1024
 HUNG_RUNS_MAX: Final = 4
 """If this many earlier runs of a health check are still hanging, the check fails without starting another run. The
 limit is above 1, so that a single hung run does not keep the instance deregistered."""
-HUNG: Final = f"{HUNG_RUNS_MAX} earlier runs have not ended"
+HUNG: Final = f"{HUNG_RUNS_MAX} earlier runs of this health check are still hanging"
 
 
 @frozen
@@ -89,7 +89,7 @@ class CheckSchedule:
 
     def __attrs_post_init__(self) -> None:
         if self.interval_s <= 0 or self.timeout_s <= 0:
-            raise ValueError("check_interval and check_timeout must be more than 0 s")
+            raise ValueError("check_interval and check_timeout must be greater than 0 seconds")
 
 
 def schedule_of(check: str | Callable[[], object], interval_s: float, timeout_s: float | None) -> CheckSchedule:
@@ -132,7 +132,7 @@ def parse_check(text: str) -> TcpCheck | HttpCheck:
     if url.scheme not in ("tcp", "http", "https") or not host:
         raise ValueError(f"check {text!r}: expected {allowed}")
     if url.username is not None or url.fragment:
-        raise ValueError(f"check {text!r}: a check cannot have a user or a fragment")
+        raise ValueError(f"check {text!r}: the URL of a health check must not contain a user name or a #fragment")
     if url.scheme != "tcp":
         target = (url.path or "/") + (f"?{url.query}" if url.query else "")
         if url.scheme == "https":
@@ -208,7 +208,10 @@ async def run_check(check: Check, timeout: float) -> str:
     except (BrokenPipeError, ConnectionResetError):
         return f"{_name_of(check)}: the connection was closed"
     except ssl.SSLCertVerificationError as error:
-        return f"{_name_of(check)}: its certificate is refused: {error.verify_message} (SSL_CERT_FILE names the CAs)"
+        return (
+            f"{_name_of(check)}: its certificate could not be verified: {error.verify_message} (SSL_CERT_FILE sets the "
+            "trusted CAs)"
+        )
     except OSError as error:
         return f"{_name_of(check)}: {error.strerror or error}"
 

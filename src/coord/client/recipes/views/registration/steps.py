@@ -29,7 +29,9 @@ class InstanceClaim:
     key: bytes
     lease: int
     name: str
-    advice: ClassVar[str] = "a session registers one instance of a service, so use a session for each task"
+    advice: ClassVar[str] = (
+        "a session can register only one instance of a service, so use a separate session for each task"
+    )
 
     def leave(self) -> Steps[None]:
         """Delete the instance's key from the store."""

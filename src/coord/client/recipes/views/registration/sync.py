@@ -98,7 +98,7 @@ class BlockingRegistration(RegistrationState, Bridged[Registration], AbstractCon
         Empty if it is registered.
         """
         if self._is_inherited:
-            return "it belongs to the process that this one was forked from"
+            return "it was created before a fork and belongs to the parent process"
         return "it was not entered" if self._inner is None else self._inner.why_not
 
     @checked

@@ -31,7 +31,7 @@ class CacheFile:
             case {"prefix": str(prefix), "values": dict(values)} if _bytes(prefix) == self.prefix:
                 pairs = ((self.prefix + _bytes(name), _bytes(value)) for name, value in values.items())
                 return {key: KeyValue(key, Revision(0), Revision(0), 0, LeaseId(0), value) for key, value in pairs}
-        raise ValueError(f"it has no settings below {_text(self.prefix)}")
+        raise ValueError(f"the file does not contain the settings under the prefix {_text(self.prefix)}")
 
     def write(self, pairs: Mapping[str, KeyValue]) -> None:
         """Replace the file if it differs. A failure is logged, because the settings work without the file."""
@@ -43,7 +43,9 @@ class CacheFile:
                 # Only the owner may read the file, because settings may contain secrets.
                 write_atomically(self.path, text, 0o600, writer=os.urandom(8).hex())
         except OSError as error:
-            LOG.warning("the settings below %s are not saved in %s: %s", _text(self.prefix), self.path, error)
+            LOG.warning(
+                "cannot save the settings under %s to the cache file %s: %s", _text(self.prefix), self.path, error
+            )
 
 
 def _text(data: bytes) -> str:
@@ -52,5 +54,5 @@ def _text(data: bytes) -> str:
 
 def _bytes(text: object) -> bytes:
     if not isinstance(text, str):
-        raise ValueError("a value in it is no text")
+        raise ValueError("the file contains a value that is not a string")
     return text.encode(errors="surrogateescape")

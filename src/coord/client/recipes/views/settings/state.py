@@ -43,7 +43,10 @@ class Schema(Generic[Model]):
             if one.kind not in (Parameter.VAR_POSITIONAL, Parameter.VAR_KEYWORD)
         }
         if not self._parameters:
-            raise TypeError(f"{kind.__name__} takes no arguments: make it a dataclass, or a class of attrs or pydantic")
+            raise TypeError(
+                f"{kind.__name__} cannot hold settings, because its constructor takes no arguments: make it a "
+                "dataclass, or an attrs or pydantic class"
+            )
         # Resolve the annotations in the namespace of the class's module. The `__init__` that attrs generates does not
         # have that module's globals.
         known = {} if self._validates_itself else get_type_hints(kind.__init__, vars(sys.modules[kind.__module__]))
@@ -90,7 +93,7 @@ def convert(found: Any, kind: Any) -> Any:
     elif isinstance(origin, type):
         with suppress(TypeError, ArithmeticError, AttributeError):
             return _as_class(found, _CONCRETE.get(origin, origin), inner)
-    raise ValueError(f"{found!r:.100} is no {formatannotation(kind, getattr(kind, '__module__', None))}")
+    raise ValueError(f"{found!r:.100} is not a valid {formatannotation(kind, getattr(kind, '__module__', None))}")
 
 
 def _as_class(found: Any, kind: type, inner: tuple[Any, ...]) -> Any:
@@ -151,7 +154,9 @@ class SettingsView(Generic[Model]):
     def current(self) -> Model:
         """The newest valid settings. This does not wait, except at its first use in a forked process."""
         if self._how_to_enter:
-            raise RuntimeError(f"the settings are not known until they are entered: write `{self._how_to_enter}`")
+            raise RuntimeError(
+                f"the settings cannot be read before their block is entered: write `{self._how_to_enter}`"
+            )
         self._resume()
         return self._current
 
@@ -160,7 +165,7 @@ class SettingsView(Generic[Model]):
 
     def _require_new(self) -> None:
         if not self._how_to_enter:
-            raise ValueError("settings are entered only once: make others with client.settings()")
+            raise ValueError("a settings object can be entered only once: create a new one with client.settings()")
 
     def _first_timeout(self, timeout: float | None) -> float | None:
         """Return the timeout for the first read of the settings.
@@ -175,7 +180,9 @@ class SettingsView(Generic[Model]):
         try:
             self._current = self._read(kvs)
         except ValueError as error:
-            raise ValueError(f"there are no valid settings below {self._prefix_text}: {error}") from error.__cause__
+            raise ValueError(
+                f"the settings under the prefix {self._prefix_text} are invalid: {error}"
+            ) from error.__cause__
         self._how_to_enter = ""
         self._save(kvs)
 
@@ -189,9 +196,15 @@ class SettingsView(Generic[Model]):
         try:
             self._current = self._read(self._file.read())
         except (OSError, ValueError, RecursionError) as unusable:
-            error.add_note(f"the settings cannot start from {self._file.path} either: {unusable}")
+            error.add_note(f"the settings cannot be loaded from the cache file {self._file.path} either: {unusable}")
             return False
-        LOG.warning("the settings below %s start from %s: %s", self._prefix_text, self._file.path, error)
+        LOG.warning(
+            "the settings under %s were loaded from the cache file %s, because loading them from the cluster failed: "
+            "%s",
+            self._prefix_text,
+            self._file.path,
+            error,
+        )
         self._how_to_enter = ""
         return True
 
@@ -215,7 +228,11 @@ class SettingsView(Generic[Model]):
             found = self._current
             why_invalid = str(error)
             if why_invalid != self._why_invalid:
-                LOG.warning("the settings below %s stay as they were: %s", self._prefix_text, why_invalid)
+                LOG.warning(
+                    "the new settings under %s are invalid, so the previous values remain in use: %s",
+                    self._prefix_text,
+                    why_invalid,
+                )
         self._why_invalid = why_invalid
         is_changed = bool(found != self._current)
         if is_changed:

@@ -93,7 +93,7 @@ class BlockingSettings(SettingsView[Model], AbstractContextManager["BlockingSett
             # it picked up would then go unreported.
             known = self.current if self._how_to_enter else self._current
         _ = self.current
-        timeout_text = f"the settings below {self._prefix_text} have not changed"
+        timeout_text = f"the settings under {self._prefix_text} have not changed"
         self._informer.wait(lambda: self._current != known, timeout, timeout_text, "the settings were closed")
         return self._current
 

@@ -167,7 +167,9 @@ class Cron:
             why = str(error).lower()
         else:
             why = "it never fires"
-        raise ValueError(f"{self.expression!r:.60} is no schedule ({why}): give five fields, such as '0 3 * * 1-5'")
+        raise ValueError(
+            f"{self.expression!r:.60} is not a valid cron schedule ({why}): give five fields, such as '0 3 * * 1-5'"
+        )
 
 
 Schedule = Every | Cron
@@ -178,9 +180,12 @@ def schedule_of(every: float | str | timedelta | None, cron: str | None, zone: Z
     if every is not None and cron is None:
         return Every(_period_s(every), zone)
     if every is not None or cron is None:
-        raise ValueError("give either every= or cron=")
+        raise ValueError("pass exactly one of every= and cron=")
     if type(cron) is not str or len(cron) > _EXPRESSION_CHARACTERS_MAX:
-        raise ValueError(f"a schedule is the five fields of a crontab's line, such as '0 3 * * 1-5', not {cron!r:.40}")
+        raise ValueError(
+            "a cron schedule must be a string with the five time fields of a crontab line, such as '0 3 * * 1-5', not "
+            f"{cron!r:.40}"
+        )
     expression = " ".join(cron.split())
     schedule = Cron(_NICKNAMES.get(expression, expression), zone)
     # Validate the expression by evaluating it once. Any time would do, except that Windows has no local times near 0.
@@ -211,5 +216,7 @@ def _period_s(every: float | str | timedelta) -> int:
         with suppress(ValueError):
             seconds = duration_ns(seconds) / 10**9
     if isinstance(seconds, str | bool) or not 1 <= seconds <= 366 * _DAY_S or seconds % 1:
-        raise ValueError(f"a period is whole seconds from 1s to 366d, such as 15m, 1h or 1d, not {every!r:.40}")
+        raise ValueError(
+            f"a period must be a whole number of seconds from 1s to 366d, such as 15m, 1h or 1d, not {every!r:.40}"
+        )
     return int(seconds)

@@ -159,10 +159,13 @@ def job_of(
     """
     name = checked_name(name, "the name of a job")
     if [every, run_id, cron].count(None) != 2:
-        raise ValueError("give either every= or id=, or cron= alone")
+        raise ValueError("pass exactly one of every=, id= and cron=")
     if run_id is not None:
         if timezone is not None:
-            raise ValueError("a job with an id has no time zone: leave the zone out, or give a schedule")
+            raise ValueError(
+                "a time zone cannot be used with an id: leave the time zone out, or give the job a schedule instead of "
+                "an id"
+            )
         return Job(name, checked_name(run_id, "an id"), None, at_most_once, unix_time, _WAIT_S_FOR_ID)
     until_s = now_s = unix_time()
     schedule = schedule_of(every, cron, host_zone(now_s) if timezone is None else zone_of(timezone))
@@ -195,7 +198,10 @@ class Caller(Work):
         """
         yield from catalog.declare_job(self.job.prefix, partial(self._ask, tries_once))
         if isinstance(self.job.schedule, Cron) and self.job.schedule.has_seconds:
-            self._warn(f"has six fields in {self.job.schedule.expression!r}: the first gives seconds, not minutes")
+            self._warn(
+                f"has a cron schedule with six fields, {self.job.schedule.expression!r}: the first field is read as "
+                "seconds, not minutes"
+            )
         yield from self._read_versions(tries_once)
         skew = yield from self._skew(tries_once)
         compared_s = self.job.unix_time()
@@ -294,8 +300,8 @@ class Caller(Work):
                 self.value = job.id.encode()
                 if zone.name not in known.named_zones and not have_same_offsets(zone, host, job.called_s):
                     self._warn(
-                        f"keeps the time zone {zone.name} of its first host, but this host has {host.name}: "
-                        "name the right one with timezone= or --timezone"
+                        f"uses the time zone {zone.name} of the host that first ran it, but this host is in "
+                        f"{host.name}: specify the intended time zone with timezone= or --timezone"
                     )
             if not self._versions.has(job.schedule):
                 yield from self._find_in_older_marks(job.schedule, tries_once)
@@ -361,8 +367,8 @@ class Caller(Work):
         if min([firing_s, *filter(None, theirs)]) <= until_s:
             raise RunFailed(
                 f"{self.name} may have run for {job.id} already, because the cluster was restored, recovered or "
-                "resumed since that period began: check its work by hand, and to run it, call it once without "
-                "--at-most-once or at_most_once=True"
+                "resumed since that period began: check by hand whether the work was done; to run the job anyway, call "
+                "it once without --at-most-once or at_most_once=True"
             )
 
     def _read_mark(self, skew: Skew, tries_once: bool) -> Steps[tuple[RunRecord | None, int]]:
@@ -376,8 +382,8 @@ class Caller(Work):
         if last is not None and self._has_succeeded(last, skew):
             if job.fits_no_firing(last):
                 self._warn(
-                    f"has run for {job.id} already, and this call fits no firing of {job.title}: "
-                    "if cron made the call, give the schedule and the time zone by which cron fires"
+                    f"has run for {job.id} already, and this call does not match any scheduled time of {job.title}: if "
+                    "cron started this call, give the job the same schedule and time zone that cron uses"
                 )
             raise AlreadyDone
         return last, found[0].mod_revision if found else 0
@@ -388,16 +394,17 @@ class Caller(Work):
         is_void = last.is_early and skew.repeats_early_runs
         if last.status == SUCCEEDED and is_void and self.job.at_most_once:
             raise RunFailed(
-                f"{self.name} ran for {last.id} too early, on {last.client}, whose clock was ahead: "
-                "it runs at most once, so check its work by hand"
+                f"{self.name} ran for {last.id} too early, on {last.client}, whose clock was ahead: the job is set to "
+                "run at most once and will not be repeated, so check its work by hand"
             )
         return last.status == SUCCEEDED and not is_void
 
     def _refuse_repeat(self, last: RunRecord | None) -> None:
         if last is not None and self.job.at_most_once:
             raise RunFailed(
-                f"{self.name} began for {last.id} on {last.client} and has not succeeded "
-                f"({last.error or 'its end is unknown'}): it runs at most once, so check its work by hand"
+                f"{self.name} was started for {last.id} on {last.client} and has not succeeded "
+                f"({last.error or 'its outcome is unknown'}): the job is set to run at most once and will not be "
+                "repeated, so check its work by hand"
             )
 
     def _why_skipped(self, schedule: Schedule, is_first_try: bool, skew: Skew, tries_once: bool) -> Steps[str]:
@@ -416,13 +423,13 @@ class Caller(Work):
             mark, spans = yield from self._read(gets, tries_once)
             if last := _run_of_other(mark.kvs, schedule):
                 if self._has_succeeded(last, skew):
-                    return f"it has run for {period} of {other.schedule.title} in its place"
+                    return f"it has already run instead for {period} of its other schedule, {other.schedule.title}"
                 self._refuse_repeat(last)
             elif forgotten.has_period(forgotten.spans_in(spans.kvs), period_marks.end_of(period, other.schedule), 0):
-                return f"it may have run for {period} of {other.schedule.title} in its place"
+                return f"it may already have run instead for {period} of its other schedule, {other.schedule.title}"
             elif period != job.id and (until_s := other.goes_first_until(theirs_s, own)) > job.unix_time():
                 waits_until_s = max(waits_until_s, until_s)
-                why = f"its schedule has changed to {other.schedule.title}, which begins with {period}"
+                why = f"its schedule has changed to {other.schedule.title}, whose first run is for {period}"
         # `why` is set if a deploy has changed the job's schedule, and the new schedule's first firing is about to do
         # this period's work. Skip the period in its favour only under a supervisor, which calls again later, and so can
         # still run the period if the deploy is rolled back. A caller that cron started has no second chance.
@@ -432,7 +439,10 @@ class Caller(Work):
         now_s = job.unix_time()
         if is_first_try and known.is_over(own, firing_s, job.called_s, now_s, is_supervised=job.is_supervised):
             begins = schedule.period_at(schedule.next_start(job.called_s))
-            return f"its last run had another schedule or zone, and a changed one begins with {begins}"
+            return (
+                "its schedule or time zone has changed since its last run, and the first run under the new one is for "
+                f"{begins}"
+            )
         return ""
 
     def _note_skip(self, schedule: Schedule, skew: Skew, tries_once: bool) -> Steps[None]:
@@ -478,7 +488,9 @@ class Caller(Work):
         now_s = job.unix_time()
         is_early = job.is_early(skew.ahead_s)
         if is_early:
-            WAIT_LOG.warning("%s runs early: this clock is %d s ahead of the cluster's", self.name, skew.ahead_s)
+            WAIT_LOG.warning(
+                "%s is running early: this host's clock is %d s ahead of the cluster's", self.name, skew.ahead_s
+            )
         own = RunRecord(job.id, who, self.create_revision, int(now_s * 1000), 0, RUNNING, "", is_early)
         self._runs = [own, *earlier][:RUNS_KEPT]
         writes += self._puts()
@@ -531,11 +543,11 @@ class Caller(Work):
         # it pruned, and to a clock that is behind, none of the existing records looks old.
         is_old = job.mark in old or (skew.behind_s and job.mark in by_end[:-PERIODS_KEPT][:1])
         if not has_mark and (is_old or forgotten.has_period(spans, ends[job.mark], now_s)):
-            why = f"this clock is {skew.behind_s:.0f} s behind the cluster's, so correct it"
+            why = f"this host's clock is {skew.behind_s:.0f} s behind the cluster's; correct the clock"
             if not skew.behind_s:
                 why = (
-                    "it has forgotten such old periods. If a wrong date caused that, and old periods may run a second "
-                    f"time, delete {key.decode()}"
+                    "the records of periods this old have been pruned. If a wrong date caused that, and it is "
+                    f"acceptable for old periods to run a second time, delete the key {key.decode()}"
                 )
             raise RunFailed(f"{self.name} may have run for {job.id} already: {why}")
         writes = [op.put(key, forgotten.encode(spans))] if old else []
@@ -559,8 +571,8 @@ class Caller(Work):
         marks, digests = yield from self._read([oldest, op.get(job.prefix + forgotten.key_of_id(own))], tries_once)
         if forgotten.has_id(digests.kvs, own):
             raise RunFailed(
-                f"{self.name} has run for {job.id} long ago, and has forgotten how that ended: "
-                "to run it again, give another id"
+                f"{self.name} has run for {job.id} long ago, and the record of its outcome has been pruned: to run it "
+                "again, use a different id"
             )
         if marks.count < IDS_KEPT:
             return []
@@ -571,8 +583,8 @@ class Caller(Work):
 
     def _too_early(self, skew: Skew) -> RunFailed:
         return RunFailed(
-            f"{self.name} would use up {self.job.id} before its time: "
-            f"this clock is {skew.ahead_s:.0f} s ahead of the cluster's, so correct it"
+            f"{self.name} was not started, because its only run for {self.job.id} would happen before that period "
+            f"begins: this host's clock is {skew.ahead_s:.0f} s ahead of the cluster's; correct the clock"
         )
 
     def _read(self, gets: list[Operation], tries_once: bool) -> Steps[list[RangeResponse]]:

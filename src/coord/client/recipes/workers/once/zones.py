@@ -42,8 +42,8 @@ def zone_of(timezone: object) -> Zone:
     if zone := _by_name(name) or _by_rule(name, name):
         return zone
     raise ValueError(
-        f"this host knows no time zone {timezone!r:.60}: give a name such as 'Europe/Berlin' or 'UTC', "
-        "or install the package tzdata"
+        f"time zone {timezone!r:.60} was not found on this host: use a name such as 'Europe/Berlin' or 'UTC', or "
+        "install the package tzdata"
     )
 
 

@@ -32,8 +32,8 @@ from coord.protocol.locks import LockKind
 from coord.types import KeyValue, prefix_end
 
 NAMES_MAX: Final = 10_000
-MOVED: Final = "it goes to another worker"
-LEFT: Final = "its worker has left"
+MOVED: Final = "it was reassigned to another worker"
+LEFT: Final = "its worker has left the group"
 _WORKER: Final = b"worker-"
 _OWNER: Final = b"owner/"
 _LIST: Final = b"list-"
@@ -172,7 +172,10 @@ class Worker(Contender):
         is_mixed = not all(self._lists.values())
         may_orphan = is_mixed and any(kv.value != self.value for kv in workers)
         if may_orphan and not self._has_warned:
-            LOG.warning("%s: the workers have different lists, so some names may have no owner", self.name)
+            LOG.warning(
+                "%s: the workers were given different lists of partition names, so some partitions may have no owner",
+                self.name,
+            )
         self._has_warned = may_orphan
         return dict.fromkeys(self._lists, self._own_list) if is_mixed else self._lists
 
@@ -244,10 +247,10 @@ def worker_of(lease_deadline: LeaseDeadline, group: Key, names: Iterable[Key]) -
     """Return a `Worker` for the group and its list of names. Raises `ValueError` or `TypeError` for invalid names."""
     group = checked_name(group, "the name of a group")
     if isinstance(names, str | bytes):
-        raise TypeError("give the names as a list, not as one text")
+        raise TypeError("the partition names must be a list, not a single string")
     ordered = sorted(checked_name(name, "the name of a partition") for name in islice(names, NAMES_MAX + 1))
     if not 1 <= len(ordered) <= NAMES_MAX or len(set(ordered)) < len(ordered):
-        raise ValueError(f"give 1 to {NAMES_MAX} names, each of them once")
+        raise ValueError(f"there must be 1 to {NAMES_MAX} partition names, without duplicates")
     prefix = group.encode() + b"/partitions/"
     checksum = b"%08x" % zlib.crc32("\n".join(ordered).encode())
     by_key = {prefix + _OWNER + name.encode(): name for name in ordered}

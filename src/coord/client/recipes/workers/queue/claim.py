@@ -62,8 +62,12 @@ from coord.types import KeyValue, SortOrder, SortTarget
 ATTEMPTS: Final = 5
 RETRY_DELAYS_S: Final = (0, 5, 20, 60, 180, 600)
 LOST: Final = "its worker died, or lost its session"
-TOO_LARGE: Final = "it is too large to be claimed: take it with get, or raise --max-request-bytes"
-OVERRUN: Final = "its work has outlasted the grace period of one stop after another: it may hang"
+TOO_LARGE: Final = (
+    "the item is too large to be claimed: consume such items with the queue's get(), or raise --max-request-bytes"
+)
+OVERRUN: Final = (
+    "the work on this item was repeatedly cut off at the end of a worker's shutdown grace period: it may be hanging"
+)
 OVERRUNS_FREE: Final = 5
 """An item's work may be cut off by a supervisor's shutdown this many times without using up an attempt. Slow work is
 hit by a few deploys. Work that hangs is hit by every one, and would otherwise never count as failed."""
@@ -544,7 +548,11 @@ class Consumer(Work):
         before.
         """
         if self._error:
-            WAIT_LOG.warning("%s has failed, and uses no attempt: the quota has no room for its record", self.name)
+            WAIT_LOG.warning(
+                "the work on %s failed, but this does not count as an attempt, because the queue's storage quota "
+                "leaves no room to record it",
+                self.name,
+            )
         if self._error or self.hand_back_delay_s:
             self.state.resting.keep(self.prefix, self.state.clock(), _REST_S)
         for item_id in self.state.new_ids():
@@ -605,7 +613,12 @@ class Consumer(Work):
         try:
             yield from call_with_lease(self.lease_deadline, copy)
         except ApiError as error:
-            WAIT_LOG.warning("%s is passed over, because it cannot be moved: %s (%r)", self.name, error, kv.key)
+            WAIT_LOG.warning(
+                "%s is skipped: it is too large to be claimed, and setting it aside failed: %s (key %r)",
+                self.name,
+                error,
+                kv.key,
+            )
             self.state.immovable.keep(kv.key, self.state.clock(), _IMMOVABLE_S)
             return
         is_same = mod_revision(kv.key) == kv.mod_revision
@@ -673,11 +686,13 @@ def _cut(text: str, size_bytes: int) -> str:
 def checked_retries(attempts: int, retry_delays: Iterable[float]) -> tuple[float, ...]:
     """Validate the `attempts` and `retry_delays` arguments of a claim, and return the delays. Raises `ValueError`."""
     if integer(attempts) < 1:
-        raise ValueError(f"an item has at least one attempt, not {attempts}")
+        raise ValueError(f"attempts must be at least 1, but is {attempts}")
     if not isinstance(cast("object", retry_delays), Iterable) or not (
         delays_s := tuple(map(checked_delay, retry_delays))
     ):
-        raise ValueError(f"retry_delays is a list of seconds, such as [0, 5, 20], not {retry_delays!r:.40}")
+        raise ValueError(
+            f"retry_delays must be a list of delays in seconds, such as [0, 5, 20], not {retry_delays!r:.40}"
+        )
     return delays_s
 
 

@@ -66,7 +66,7 @@ def counts_of_all(state: QueueState) -> Steps[dict[bytes, QueueCounts]]:
 def list_set_aside(prefix: bytes, limit: int, after: Key) -> Steps[list[SetAsideItem]]:
     """Return up to `limit` set-aside items in the order of their ids, starting after the id `after`."""
     if integer(limit) < 1:
-        raise ValueError(f"a limit is at least 1, not {limit}")
+        raise ValueError(f"limit must be at least 1, but is {limit}")
     aside = prefix + SET_ASIDE
     start = aside + (_checked_id(after) + b"\0" if after else FIRST)
     found: list[SetAsideItem] = []
@@ -86,7 +86,7 @@ def put_back(state: QueueState, prefix: bytes, ids: Iterable[Key] | None) -> Ste
     moved = 0
     if ids is not None:
         if isinstance(ids, str | bytes):
-            raise TypeError(f"give a list of ids, such as [{ids!r:.40}]")
+            raise TypeError(f"the item ids must be a list, not a single string, such as [{ids!r:.40}]")
         for item_id in list(map(_checked_id, ids)):
             for kv in (yield from ask_once(requests.range_(aside + item_id, {}, 0))).kvs:
                 moved += is_item(kv, aside) and (yield from _move_back(state, prefix, kv))
@@ -103,7 +103,11 @@ def put_back(state: QueueState, prefix: bytes, ids: Iterable[Key] | None) -> Ste
             except InvalidArgument as error:
                 if error.kind != Kind.REQUEST_TOO_LARGE:
                     raise
-                WAIT_LOG.warning("%r stays set aside, because it is too large to be moved: take it with get", kv.key)
+                WAIT_LOG.warning(
+                    "the set-aside item %r is too large to be put back into the queue: read it from that key with get "
+                    "instead",
+                    kv.key,
+                )
     return moved
 
 
@@ -133,5 +137,5 @@ def _move_back(state: QueueState, prefix: bytes, kv: KeyValue) -> Steps[bool]:
 
 def _checked_id(item_id: object) -> bytes:
     if not (isinstance(item_id, str | bytes) and is_id(checked := key_bytes(item_id))):
-        raise ValueError(f"the id of an item has 16 hexadecimal digits, not {item_id!r:.40}")
+        raise ValueError(f"the id of a queue item must be 16 hexadecimal digits, not {item_id!r:.40}")
     return checked

@@ -133,7 +133,7 @@ class BlockingQueue:
             if has_lock:
                 return self._take_first(until)
         except StepsTimeout:
-            raise TimeoutError(f"no item within {timeout:g} s") from None
+            raise TimeoutError(f"no item became available in the queue within {timeout:g} s") from None
         finally:
             if has_lock:
                 lock.release()
@@ -142,7 +142,9 @@ class BlockingQueue:
                 # it.
                 with suppress(RuntimeError):
                     lock.release()
-        raise TimeoutError(f"no item within {timeout:g} s: other threads wait for one")
+        raise TimeoutError(
+            f"no item became available in the queue within {timeout:g} s: other threads are also waiting for one"
+        )
 
     def _take_first(self, until: float) -> bytes:
         while True:

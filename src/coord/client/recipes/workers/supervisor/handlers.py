@@ -34,7 +34,9 @@ def require_one_argument(work: Callable[..., object]) -> None:
         with suppress(ValueError):  # some builtins have no signature
             signature(work, follow_wrapped=False).bind(None)
     except TypeError:
-        raise TypeError(f"the work must take one argument, its item, partition or run: {work!r:.60} does not") from None
+        raise TypeError(
+            f"the work function must accept one argument (the item, partition or run), but {work!r:.60} does not"
+        ) from None
 
 
 @contextmanager
@@ -51,7 +53,9 @@ def logging_failure(held: Held, passes: Callable[[BaseException], bool] = lambda
         except BaseException as error:
             if isinstance(error, Exception) or passes(error):
                 raise
-            raise RuntimeError(f"the work has raised {error!r}: to end the program, call stop()") from error
+            raise RuntimeError(
+                f"the work function raised {error!r}: to exit the program, call the supervisor's stop() instead"
+            ) from error
     except Exception as error:
         if not (held._is_over and isinstance(error, CoordError)):
             LOG.exception("the work on %s has failed", held.name)

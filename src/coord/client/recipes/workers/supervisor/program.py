@@ -32,7 +32,10 @@ def as_main_program(stop: Callable[[bool], object]) -> Iterator[None]:
     alone.
     """
     if threading.current_thread() is not threading.main_thread():
-        raise RuntimeError("only the main thread gets signals: in another one, call run() and stop() instead of main()")
+        raise RuntimeError(
+            "main() must be called from the main thread, because it handles signals: in other threads, call run() and "
+            "stop() instead"
+        )
     is_stopping = False
 
     def on_signal(number: int, _: object) -> None:

@@ -81,7 +81,7 @@ def consumers(
     name = key_bytes(name)
     delays_s = checked_retries(attempts, retry_delays)
     if not 1 <= integer(concurrency) <= CONCURRENCY_MAX:
-        raise ValueError(f"concurrency is 1 to {CONCURRENCY_MAX}, not {concurrency}")
+        raise ValueError(f"concurrency must be 1 to {CONCURRENCY_MAX}, but is {concurrency}")
     durations = Durations(time_limit)
 
     async def consume(slot: Slot) -> None:
@@ -91,12 +91,20 @@ def consumers(
             try:
                 async with queue.claim(session, attempts=attempts, retry_delays=delays_s) as item:
                     if delay_s := item._consumer.missed_delay_s:
-                        LOG.warning("%s has lost its worker, and waits for %g s", item.name, delay_s)
+                        LOG.warning(
+                            "the previous worker on %s died or lost its session, so the item will be retried in %g s",
+                            item.name,
+                            delay_s,
+                        )
                         await item.hand_back(delay=delay_s)
                     await _work_on_item(slot, work, durations, item)
             finally:
                 if isinstance(held := slot.held, Item) and held.attempt >= attempts and held._consumer.has_failed:
-                    LOG.error("%s has used its last attempt, and is set aside", held.name)
+                    LOG.error(
+                        "%s failed on its last attempt, so it is set aside and will not be retried unless it is put "
+                        "back",
+                        held.name,
+                    )
 
         while True:
             await slot.attempt(handle_item)
@@ -112,7 +120,11 @@ async def _work_on_item(slot: Slot, work: Handler, durations: Durations, item: I
     except Exception as error:
         failed_at = slot.driver.loop.now()
         if not item._is_over and await slot.is_failure_of_stop(error):
-            LOG.warning("the work on %s has failed during a stop, so it uses no attempt", item.name)
+            LOG.warning(
+                "the work on %s failed during a shutdown, so the item is returned to the queue and this does not count "
+                "as an attempt",
+                item.name,
+            )
             await item.hand_back()
         item.retry_after(max(item._consumer.retry_delay_s - (slot.driver.loop.now() - failed_at), 0))
         raise
@@ -139,7 +151,11 @@ async def _perform_through_limits(slot: Slot, work: Handler, durations: Duration
             if item._is_over or not (is_full or _is_caused_by(error, is_at_limit)):
                 raise
         slot.has_failed = False
-        LOG.warning("the work on %s has met a %s, so it uses no attempt", item.name, "quota" if is_full else "limit")
+        LOG.warning(
+            "the work on %s was refused by a %s, so it will be retried and this does not count as an attempt",
+            item.name,
+            "storage quota" if is_full else "per-user limit",
+        )
         if is_full or (pause_s := next(pauses_s, None)) is None:
             await item.hand_back(delay=_REFUSED_PAUSES_S[min(item._consumer.stops, len(_REFUSED_PAUSES_S) - 1)])
         elif await slot.stops_within(pause_s):
@@ -224,7 +240,7 @@ def caller(
         except (RunFailed, LockTimeout) as error:
             if slot.has_failed:
                 raise
-            LOG.error("a period is skipped: %s", error)
+            LOG.error("a scheduled run of a job is skipped: %s", error)
         except (LockLost, SessionLost):
             if not await _record_late(slot, schedule.next_start(time.time()) - time.time()):
                 raise
@@ -263,7 +279,11 @@ async def _record_late(slot: Slot, period_left_s: float) -> bool:
                 slot.outlast(error)
                 await slot.driver.loop.sleep(slot.pause_s)
             else:
-                outcome = "its work was complete, and is recorded" if is_recorded else "it may run again"
+                outcome = (
+                    "its work had already finished, and the run was recorded as successful"
+                    if is_recorded
+                    else "the run was not recorded as successful, so the job may run again for this period"
+                )
                 LOG.warning("%s; %s", held.loss_error(), outcome)
                 return is_recorded
     return False

@@ -69,7 +69,11 @@ class Refusals:
             return error
         if driver.now() >= self._logged_at + _REMINDER_S:
             self._logged_at = driver.now()
-            LOG.error("the supervisor is refused since its profile was replaced, and waits for a good one: %s", error)
+            LOG.error(
+                "the supervisor has had no access to the cluster since its profile file was replaced, and is waiting "
+                "for a working profile: %s",
+                error,
+            )
         return None
 
 
@@ -89,7 +93,7 @@ class _Stopped(Exception):
 
 def _checked_grace(grace: object) -> float:
     if not (isinstance(grace, int | float) and grace >= 0):
-        raise ValueError(f"grace is 0 or more seconds, not {grace!r:.40}")
+        raise ValueError(f"grace must be 0 or more seconds, not {grace!r:.40}")
     return grace
 
 
@@ -127,7 +131,7 @@ class Slots:
     def add(self, *routines: Routine) -> None:
         """Add routines to run. Raises `ValueError` if the supervisor has already started."""
         if self._slots:
-            raise ValueError("a supervisor takes no more work once it runs")
+            raise ValueError("cannot add a queue, partitions or a job to a supervisor that has already been started")
         self._routines += routines
 
     async def run(self, session: Session) -> None:
@@ -136,7 +140,7 @@ class Slots:
         Raises the first error that retrying cannot fix.
         """
         if self._slots:
-            raise ValueError("a supervisor runs only once: make another one with client.supervisor()")
+            raise ValueError("a supervisor can be run only once: create a new one with client.supervisor()")
         if not self._routines:
             raise ValueError("the supervisor has no work: first call its queue(), partitions() or job()")
         self.session = session
@@ -235,7 +239,10 @@ class Slots:
             if not slot.has_failed:
                 self.fail(error)
         if slot.held is not None and slot.scope.cancelled_caught and not slot.held._has_finished:
-            LOG.warning("the work on %s did not finish within the grace period, and is handed over", slot.held.name)
+            LOG.warning(
+                "the work on %s did not finish within the shutdown grace period, and is left to another worker",
+                slot.held.name,
+            )
 
     async def _through_stray_cancellations(self, slot: Slot, routine: Routine) -> None:
         """Run a slot's routine, and restart it if its task gets a cancellation that the supervisor did not issue.
@@ -253,7 +260,10 @@ class Slots:
             except self.loop.cancelled:
                 if self.loop.is_cancelled():
                     raise
-            LOG.error("the program has cancelled a task of the supervisor, which goes on: to end it, call stop()")
+            LOG.error(
+                "the program cancelled one of the supervisor's tasks, but the supervisor keeps running: to shut it "
+                "down, call stop()"
+            )
             slot.held = None
             slot.has_failed = False
             pause_s = min(2 * pause_s or PAUSE_S, _REFUSED_PAUSE_S_MAX)

@@ -156,7 +156,7 @@ class BlockingSupervisor:
             except ThreadsStuck as error:
                 limit_exit()
                 # Log the error now, because the forced exit may come before a traceback is printed.
-                LOG.error("the process ends, because %s", error)
+                LOG.error("the process is exiting, because %s", error)
                 raise
 
     async def _serve(self, portal: Portal) -> None:
@@ -184,7 +184,7 @@ class BlockingSupervisor:
             try:
                 await ended.wait()
             except BaseException:
-                twin.end(held._why_lost or "its supervisor stops")
+                twin.end(held._why_lost or "its supervisor is shutting down")
                 # Keep waiting for the thread, at most until the grace period ends. While it runs, its partition must
                 # not move to another worker, and its slot must not take another item.
                 with self._slots.until_grace_ends(loop.scope(shield=True)):
@@ -193,7 +193,11 @@ class BlockingSupervisor:
                 raise
             twin.end("its work has ended")
             if isinstance(outcome.exception(), NotRun):
-                self._slots.fail(TypeError(f"{TAKES_PLAIN}, but {work!r:.60} has returned code that has yet to run"))
+                self._slots.fail(
+                    TypeError(
+                        f"{TAKES_PLAIN}, but {work!r:.60} returned a coroutine or generator, which would never run"
+                    )
+                )
             outcome.result()
 
         return handle
@@ -207,7 +211,10 @@ class BlockingSupervisor:
         stuck.add(outcome)
         outcome.add_done_callback(stuck.discard)
         if (count := len(stuck)) >= STUCK_THREADS_MAX + slots:
-            text = f"{count} threads hang beyond their time limit, the last one on {held.name}: restart the worker"
+            text = (
+                f"{count} threads are still hanging after their time limit, most recently in the work on {held.name}: "
+                "restart the worker"
+            )
             self._slots.fail(ThreadsStuck(text))
 
 

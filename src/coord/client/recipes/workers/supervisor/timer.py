@@ -35,7 +35,9 @@ class Durations:
     def __attrs_post_init__(self) -> None:
         if self.limit_s is not None:
             if isinstance(self.limit_s, bool) or not self.limit_s > 0:
-                raise ValueError(f"time_limit is more than 0 seconds, or None for no limit, not {self.limit_s!r:.40}")
+                raise ValueError(
+                    f"time_limit must be greater than 0 seconds, or None for no limit, not {self.limit_s!r:.40}"
+                )
             self.limit_s = float(self.limit_s)
 
 
@@ -101,13 +103,21 @@ class Timer:
             return
         if timed.limit_s is None:
             LOG.warning(
-                "the work on %s has lasted %d s, which is unusual: a time_limit would end it", held.name, lasted_s
+                "the work on %s has been running for %d s, which is unusually long: set time_limit to stop work that "
+                "hangs",
+                held.name,
+                lasted_s,
             )
         elif not held._is_overdue:
             self._end(held, timed.limit_s)
             timed.due_at = now + WIND_DOWN_S
         else:
-            LOG.error("the work on %s cannot be stopped, and goes on without its fence after %d s", held.name, lasted_s)
+            LOG.error(
+                "the work on %s exceeded its time limit but cannot be stopped: it is still running after %d s, and is "
+                "no longer protected by its lock or claim",
+                held.name,
+                lasted_s,
+            )
             if not timed.is_stuck:
                 timed.is_stuck = True
                 # The work is still running after its time limit and the time to wind down. So the timer records the
@@ -118,5 +128,5 @@ class Timer:
 
     def _end(self, held: HeldWork, limit_s: float) -> None:
         if not held._is_overdue:
-            LOG.error("the work on %s has failed: it has passed its time limit of %g s", held.name, limit_s)
+            LOG.error("the work on %s has failed: it exceeded its time limit of %g s", held.name, limit_s)
             held._mark_overdue()

@@ -39,7 +39,7 @@ class HeldWork(Lock):
 
     def _mark_overdue(self) -> None:
         self._is_overdue = True
-        self.end("it has passed its time limit")
+        self.end("the work exceeded its time limit")
 
     def _mark_finished(self) -> None:
         self._has_finished = True

@@ -15,8 +15,8 @@ from typing import Final
 
 _YIELDS: Final = inspect.CO_GENERATOR | inspect.CO_ASYNC_GENERATOR
 _AWAITABLE: Final = inspect.CO_COROUTINE | inspect.CO_ITERABLE_COROUTINE
-TAKES_PLAIN: Final = "the blocking client takes a plain function as its work"
-TAKES_ASYNC: Final = "the async client takes an async function as its work"
+TAKES_PLAIN: Final = "with the blocking client, the work must be a regular function"
+TAKES_ASYNC: Final = "with the async client, the work must be an async function"
 
 
 def require_plain(work: object) -> None:
@@ -51,7 +51,7 @@ def is_undone(result: object) -> bool:
 def require_done(result: object) -> None:
     """Raise `TypeError` if plain work returned a coroutine or a generator, as a lambda around an async call does."""
     if is_undone(result):
-        raise TypeError(f"{TAKES_PLAIN}, and does not run {result!r:.60}")
+        raise TypeError(f"{TAKES_PLAIN}, but it returned {result!r:.60}, which would never run")
 
 
 def _code_of(work: object) -> CodeType | None:

@@ -22,7 +22,7 @@ class TimeLimitExceeded(TimeoutError):
     """The error that is stored for a queue item or a job run whose work exceeded its time limit."""
 
     def __init__(self, limit_s: float) -> None:
-        super().__init__(f"it has passed its time limit of {limit_s:g} s")
+        super().__init__(f"the work exceeded its time limit of {limit_s:g} s")
 
 
 @define(eq=False)

@@ -39,11 +39,17 @@ class BlockingWorkContext(AcquirableLock[BlockingOwnershipT]):
 
     def acquire(self) -> BlockingOwnershipT:
         """Raise `TypeError`. Work needs a `with` block, because only its exit shows whether the work succeeded."""
-        raise TypeError(f"hold the {self._terms.templates[0].name} by a `with` block, whose end records the outcome")
+        raise TypeError(
+            f"acquire() cannot be used for {self._terms.templates[0].name}: use a `with` block, which records the "
+            "outcome when it exits"
+        )
 
     async def __aenter__(self) -> BlockingOwnershipT:
         """Raise `TypeError`, because the inherited `__aexit__` would not record the outcome of the work."""
-        raise TypeError(f"hold the {self._terms.templates[0].name} by a plain `with` block, or use coord.connect")
+        raise TypeError(
+            f"`async with` cannot be used for {self._terms.templates[0].name} with the blocking client: use a plain "
+            "`with` block, or the async client from coord.connect"
+        )
 
     def _record(self, error: BaseException | None) -> None:
         driver = self._driver
