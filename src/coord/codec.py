@@ -33,7 +33,7 @@ _SENTINEL_VALUE: Final = b"coord.bytes"
 
 
 def _refuse_tag(*_: Any) -> Any:
-    raise ValueError("tags are not part of the protocol")
+    raise ValueError("CBOR tags are not part of the protocol")
 
 
 _TAGS: Final = dict.fromkeys((*range(60), 100, 256, 258, 260, 261, 1004, 1040, 43000, 55799), _refuse_tag)
@@ -63,7 +63,7 @@ def decode(data: bytes, *, is_counted: bool = True) -> Any:
     except (cbor2.CBORError, ValueError, TypeError, RecursionError, OverflowError, MemoryError) as error:
         raise DecodeError(f"malformed CBOR: {error}") from error
     if pair[1] != _SENTINEL_VALUE:
-        raise DecodeError("malformed CBOR: bytes follow the item")
+        raise DecodeError("malformed CBOR: unexpected bytes after the end of the message")
     return pair[0]
 
 
@@ -107,7 +107,7 @@ def count_items(data: bytes) -> int:
         elif 0xA0 <= head < 0xC0:
             raise DecodeError("malformed CBOR: maps are not part of the protocol")
     if position != end:
-        raise DecodeError("malformed CBOR: cut off")
+        raise DecodeError("malformed CBOR: the message is truncated or has trailing bytes")
     return items
 
 

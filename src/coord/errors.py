@@ -18,6 +18,7 @@ from enum import StrEnum
 from functools import cached_property
 from typing import Any, Final
 
+from coord import matched_texts
 from coord.limits import MIB, REPLY_BYTES_MAX
 from coord.types import Revision
 
@@ -109,22 +110,29 @@ class Kind(StrEnum):
     ROLE_NOT_FOUND = "role name not found"
 
 
+IMPORT_AGAIN: Final = "nothing was written; import again"
+"""The suffix of the error messages that refuse to finish an import which can simply be started again. Commands since
+0.2 recognize those errors by it, so it must never change, and must end the error."""
+
 _PREFIXES: Final = r"(?:rpc error: code = \w+ desc = )?(?:(?:etcdserver|mvcc|auth|coord): )*"
 """Matches the prefixes that are stripped from an error text before it is classified. They differ between releases of
 etcd, and between errors of its unary calls and of its watches."""
 _IRREGULAR: Final = {
-    Kind.ANSWER_TOO_LARGE: "the answer would be larger than ",
-    Kind.WRITTEN_MEANWHILE: "somebody wrote there after revision ",
-    Kind.IMPORT_INTERRUPTED: ".*: nothing was written; import again$",
-    Kind.BAD_LEASE_ID: "a lease id must be ",
-    Kind.LEADER_IS_OLDER: "no member calls method ",
-    Kind.LINK_BROKE: "(?:leader changed: )?the link to the leader broke",
+    Kind.ANSWER_TOO_LARGE: matched_texts.ANSWER_TOO_LARGE,
+    Kind.WRITTEN_MEANWHILE: matched_texts.WRITTEN_MEANWHILE,
+    Kind.IMPORT_INTERRUPTED: f".*: {IMPORT_AGAIN}$",
+    Kind.BAD_LEASE_ID: matched_texts.BAD_LEASE_ID,
+    Kind.LEADER_IS_OLDER: matched_texts.UNKNOWN_METHOD,
+    Kind.LINK_BROKE: f"(?:leader changed: )?{matched_texts.LINK_BROKE}",
     Kind.ALARM: r"memberID:\w+ alarm:",
-    Kind.BACKUP_FAILED: r"there is no backup|the last backup is |old backups stay: |backup-\w+: |the archive.* lacks",
-    Kind.CLIENT_CERTIFICATE: "the certificate of a program ",
+    Kind.BACKUP_FAILED: (
+        f"{matched_texts.NO_BACKUP}|{matched_texts.LAST_BACKUP_IS}|{matched_texts.OLD_BACKUPS_STAY}"
+        rf"|backup-\w+: |{matched_texts.ARCHIVE}.*{matched_texts.ARCHIVE_LACKS}"
+    ),
+    Kind.CLIENT_CERTIFICATE: matched_texts.CLIENT_CERTIFICATE,
     Kind.WRONG_PASSWORD: "authentication failed",
     Kind.LOGIN_ENDED: "invalid auth token|revision (?:of auth store|in header) is old",
-    Kind.ROLE_NEEDED: r"permission denied: .* needs the role \w+$",
+    Kind.ROLE_NEEDED: rf"permission denied: .*{matched_texts.NEEDS_ROLE}\w+$",
 }
 _BY_TEXT: Final = {kind.value: kind for kind in Kind if kind not in _IRREGULAR}
 
@@ -479,7 +487,7 @@ def future_revision() -> ApiError:
 
 def written_meanwhile(revision: int) -> ApiError:
     """Return the error that refuses to revert a key range, because a key in it was put or deleted after `revision`."""
-    return FailedPrecondition(f"coord: somebody wrote there after revision {revision}, so nothing was reverted")
+    return FailedPrecondition(f"coord: {matched_texts.WRITTEN_MEANWHILE}{revision}{matched_texts.NOTHING_REVERTED}")
 
 
 def contender_keeps_lease(lease: int) -> ApiError:
@@ -493,10 +501,6 @@ def contender_keeps_lease(lease: int) -> ApiError:
 def lease_ttl_too_large() -> ApiError:
     """The TTL is above 9 000 000 000 s."""
     return _etcd(OutOfRange, "too large lease TTL")
-
-
-IMPORT_AGAIN = "nothing was written; import again"
-"""The suffix of the error messages that refuse to finish an import which can simply be started again."""
 
 
 def lease_not_found() -> ApiError:
@@ -517,7 +521,7 @@ def no_space() -> ApiError:
 def answer_too_large() -> ApiError:
     """The range does not fit into one answer. coord's clients then read it in pages."""
     size = f"{REPLY_BYTES_MAX // MIB} MiB"
-    return ResourceExhausted(f"coord: the answer would be larger than {size}: read it in pages, with a limit")
+    return ResourceExhausted(f"coord: {matched_texts.ANSWER_TOO_LARGE}{size}{matched_texts.READ_IN_PAGES}")
 
 
 def too_many_requests() -> ApiError:

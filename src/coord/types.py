@@ -131,11 +131,11 @@ class KeyValue(NamedTuple):
             return json.loads(self.value, parse_constant=_refuse_constant)
         except (ValueError, RecursionError) as error:
             key = self.key.decode(errors="backslashreplace")
-            raise ValueError(f"the value of {key} is no JSON: {error}") from None
+            raise ValueError(f"the value of {key} is not valid JSON: {error}") from None
 
 
 def _refuse_constant(name: str) -> NoReturn:
-    raise ValueError(f"{name} is no number")
+    raise ValueError(f"{name} is not a valid JSON number")
 
 
 def to_json(value: Any) -> bytes:

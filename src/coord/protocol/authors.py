@@ -29,6 +29,10 @@ def check_asked(writes: list[Any]) -> None:
     for item in writes:
         is_pair = type(item) is list and len(item) == 2 and type(item[0]) is bytes and type(item[1]) is list
         if not is_pair or not item[0] or not item[1] or not all(type(one) is int and one > 0 for one in item[1]):
-            raise InvalidArgument("coord: authors takes a list of keys, each with the revisions that wrote it")
+            raise InvalidArgument(
+                "coord: an authors request must be a list of keys, each with the revisions at which it was written"
+            )
     if sum(len(revisions) for _, revisions in writes) > PAST_PAGE_ITEMS:
-        raise InvalidArgument(f"coord: ask for the authors of at most {PAST_PAGE_ITEMS} writes at once")
+        raise InvalidArgument(
+            f"coord: one request may ask for the authors of at most {PAST_PAGE_ITEMS} writes: split it"
+        )

@@ -104,7 +104,7 @@ def parse_ca_state(key_file: str, ca_file: str = "") -> CaState:
     certificates = _blocks(key_file if head else ca_file, "CERTIFICATE")
     cross = certificates.pop() if head and head[2] and certificates else ""
     if not keys or not certificates:
-        raise ValueError(f"it has no {'certificate' if keys else 'key'} in PEM format")
+        raise ValueError(f"it does not contain a CA {'certificate' if keys else 'key'} in PEM format")
     return CaState(int(head[1]) if head else 0, tuple(certificates), tuple(keys[::-1] if head else keys[:1]), cross)
 
 

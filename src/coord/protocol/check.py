@@ -24,6 +24,7 @@ from coord.limits import (
     TXN_DEPTH_MAX,
     USER_NAME_BYTES_MAX,
 )
+from coord.matched_texts import BAD_LEASE_ID
 from coord.protocol.counters import counter_of
 from coord.protocol.features import ADDS, NEWEST
 from coord.protocol.fields import BYTES, INT, UINT, Field, check_fields, name_of
@@ -54,9 +55,9 @@ def check_write(write: list[Any], max_txn_ops: int, version: int = NEWEST) -> Ap
     """
     _, op, guard, arguments = write
     if type(op) is not int:
-        return InvalidArgument(f"coord: op must be an integer, not {name_of(op)}")
+        return InvalidArgument(f"coord: the operation code (op) of a write must be an integer, not {name_of(op)}")
     if op not in _CHECKS and op not in (_CODE_PUT, _CODE_TXN):
-        return Unimplemented(f"coord: this release knows no write with op {op}")
+        return Unimplemented(f"coord: this release does not support writes with the operation code {op}")
     try:
         if guard is not None:
             _check_guard(op, guard)
@@ -88,9 +89,9 @@ def _check_guard(op: int, guard: Any) -> None:
     if not guard[0]:
         raise errors.empty_key()
     if guard[1] == 0:
-        raise InvalidArgument("coord: the create_revision of a guard must be above 0")
+        raise InvalidArgument("coord: the create_revision in a write's fence (guard) must be greater than 0")
     if op == _CODE_REGISTER:
-        raise InvalidArgument("coord: register takes no guard")
+        raise InvalidArgument("coord: a client's register operation cannot have a fence (guard)")
 
 
 def _check_put(arguments: Any, version: int) -> None:
@@ -112,9 +113,15 @@ def _check_put(arguments: Any, version: int) -> None:
     if not key:
         raise errors.empty_key()
     if add and (lease or prev_kv or ignore_value or ignore_lease):
-        raise InvalidArgument("coord: a put with add takes no lease and no other flag: the key keeps its lease")
+        raise InvalidArgument(
+            "coord: a put with the flag add, which increments a counter, cannot have a lease or any other flag; the "
+            "key keeps its current lease"
+        )
     if add and counter_of(value) is None:
-        raise InvalidArgument("coord: the value of a put with add must be a signed 64-bit amount in decimal, like -12")
+        raise InvalidArgument(
+            "coord: the value of a put with the flag add is the amount to add, and must be a signed 64-bit integer in "
+            "decimal, like -12"
+        )
     if ignore_value and value:
         raise errors.value_provided()
     if ignore_lease and lease:
@@ -154,12 +161,12 @@ def _check_txn_level(arguments: Any, ops_left: int, levels_left: int, version: i
     if type(arguments) is not list or len(arguments) < 3:
         raise InvalidArgument("coord: a txn must be an array [compares, success, failure]")
     if len(arguments) > 3:
-        raise Unimplemented("coord: this release knows no item 4 of txn")
+        raise Unimplemented("coord: a txn has more than the 3 items that this release supports")
     for part in arguments:
         if type(part) is not list:
             raise InvalidArgument("coord: compares, success and failure of a txn must be arrays")
     if levels_left == 0:
-        raise InvalidArgument(f"coord: transactions nest deeper than {TXN_DEPTH_MAX} levels")
+        raise InvalidArgument(f"coord: transactions can be nested at most {TXN_DEPTH_MAX} levels deep")
     # Count operations against the limit as etcd does: a transaction costs the length of its longest list (compares,
     # success or failure), and its nested transactions may use what is left of the limit.
     cost = max(map(len, arguments))
@@ -177,11 +184,13 @@ def _check_operation(operation: Any, ops_left: int, levels_left: int, version: i
         raise errors.key_not_found()  # etcd returns this error for an empty operation
     op = operation[0]
     if type(op) is not int:
-        raise InvalidArgument(f"coord: the op of an operation must be an integer, not {name_of(op)}")
+        raise InvalidArgument(
+            f"coord: the operation code (op) of an operation in a txn must be an integer, not {name_of(op)}"
+        )
     if len(operation) < 2:
         raise InvalidArgument("coord: an operation must be an array [op, arguments]")
     if len(operation) > 2:
-        raise Unimplemented("coord: this release knows no item 3 of an operation")
+        raise Unimplemented("coord: an operation in a txn has more than the 2 items that this release supports")
     if op == _CODE_PUT:
         _check_put(operation[1], version)
     elif op == _CODE_TXN:
@@ -189,7 +198,7 @@ def _check_operation(operation: Any, ops_left: int, levels_left: int, version: i
     elif (check := _OPERATION_CHECKS.get(op)) is not None:
         check(operation[1])
     else:
-        raise Unimplemented(f"coord: this release knows no operation {op} in a txn")
+        raise Unimplemented(f"coord: this release does not support the operation code {op} in a txn")
 
 
 _COMPARE: Final = (Field("target", UINT), Field("result", UINT), Field("key", BYTES), Field("operand", INT))
@@ -215,7 +224,7 @@ def _check_grant(arguments: Any) -> None:
     if arguments[0] > LEASE_TTL_S_MAX:
         raise errors.lease_ttl_too_large()
     if len(arguments) > 1 and not 0 <= arguments[1] <= LEASE_ID_MAX:
-        raise InvalidArgument(f"coord: a lease id must be 1 … {LEASE_ID_MAX}, or 0 to have one chosen")
+        raise InvalidArgument(f"coord: {BAD_LEASE_ID}between 1 and {LEASE_ID_MAX}, or 0 to let the cluster choose one")
 
 
 def _check_revoke(arguments: Any) -> None:
@@ -236,7 +245,7 @@ def _check_alarm(arguments: Any) -> None:
     if alarm > max(AlarmType):
         raise InvalidArgument(f"coord: unknown alarm {alarm}")
     if action == AlarmAction.ACTIVATE and alarm == AlarmType.NONE:
-        raise InvalidArgument("coord: to activate an alarm, say which: 1 (NOSPACE) or 2 (CORRUPT)")
+        raise InvalidArgument("coord: to activate an alarm, specify its type: 1 (NOSPACE) or 2 (CORRUPT)")
 
 
 def _check_auth(op: int, arguments: Any) -> None:
@@ -251,15 +260,19 @@ def _check_auth(op: int, arguments: Any) -> None:
         elif field.name == "fingerprint" and (value or arguments[2]):
             check_fingerprint(value)
         elif field.name == "old" and value > max(OldPassword):
-            raise InvalidArgument(f"coord: unknown order {value} for the old password")
+            raise InvalidArgument(
+                f"coord: unknown value {value} for the option that says whether the old password remains valid"
+            )
         elif field.name in Limits._fields and not KEEP <= value <= LIMIT_MAX:
-            raise InvalidArgument(f"coord: a limit of {field.name} is 1 … {LIMIT_MAX}, or 0 for none, not {value}")
+            raise InvalidArgument(
+                f"coord: a user's limit on {field.name} must be 1 to {LIMIT_MAX}, or 0 for no limit, but is {value}"
+            )
 
 
 def check_fingerprint(key: bytes) -> None:
     """Raise `InvalidArgument` unless `key` has the length of a fingerprint, which is the SHA-256 of a public key."""
     if len(key) != FINGERPRINT_BYTES:
-        raise InvalidArgument(f"coord: the fingerprint of a key has {FINGERPRINT_BYTES} bytes")
+        raise InvalidArgument(f"coord: the fingerprint of a public key must be {FINGERPRINT_BYTES} bytes long")
 
 
 def check_name(what: str, name: str) -> None:
@@ -267,14 +280,19 @@ def check_name(what: str, name: str) -> None:
     if not name:
         raise InvalidArgument(f"etcdserver: {what} name is empty")
     if len(name.encode()) > USER_NAME_BYTES_MAX or not name.isprintable():
-        raise InvalidArgument(f"coord: a {what} name has at most {USER_NAME_BYTES_MAX} bytes, all printable")
+        raise InvalidArgument(
+            f"coord: a {what} name must be at most {USER_NAME_BYTES_MAX} bytes long, and contain only printable "
+            "characters"
+        )
 
 
 def _check_import_part(arguments: Any) -> None:
     check_request(Op.IMPORT_PART, arguments)
     _, _, puts, others = arguments
     if len(puts) > IMPORT_PART_WRITES_MAX or len(others) > IMPORT_PART_WRITES_MAX:
-        raise InvalidArgument(f"coord: a part of an import has at most {IMPORT_PART_WRITES_MAX} writes of each sort")
+        raise InvalidArgument(
+            f"coord: one part of an import may contain at most {IMPORT_PART_WRITES_MAX} puts, and as many other writes"
+        )
     for put in puts:
         if type(put) is not list or [*map(type, put)] != [bytes, bytes, int] or not 0 <= put[2] <= LEASE_ID_MAX:
             raise InvalidArgument("coord: a put of an import must be an array [key, value, lease]")
@@ -283,7 +301,7 @@ def _check_import_part(arguments: Any) -> None:
     for other in others:
         if type(other) is not list or len(other) != 2 or type(other[0]) is not int or other[0] not in IMPORTED:
             raise InvalidArgument(
-                "coord: besides puts, an import has only deletes, new leases, users, roles and rights"
+                "coord: besides puts, an import may contain only deletes, new leases, users, roles and rights"
             )
         _CHECKS[other[0]](other[1])
 
@@ -294,13 +312,15 @@ def _check_revert(arguments: Any) -> None:
     if not key:
         raise errors.empty_key()
     if len(changes) > REVERT_KEYS_MAX:
-        raise InvalidArgument(f"coord: a revert changes at most {REVERT_KEYS_MAX} keys")
+        raise InvalidArgument(f"coord: one revert can change at most {REVERT_KEYS_MAX} keys")
     lowest, end = interval(key, range_end)
     for change in changes:
         if type(change) is not list or [*map(type, change)] not in ([bytes], [bytes, bytes]):
-            raise InvalidArgument("coord: a change of a revert must be an array [key, value] or [key]")
+            raise InvalidArgument("coord: each change in a revert must be an array [key, value] or [key]")
         if change[0] < lowest or (end is not None and change[0] >= end):
-            raise InvalidArgument("coord: the keys of a revert must be in its interval, in order, and each once")
+            raise InvalidArgument(
+                "coord: the keys of a revert must be inside its key range, sorted, and without duplicates"
+            )
         lowest = change[0] + b"\0"
 
 
@@ -309,11 +329,13 @@ def check_quota(arguments: Any) -> None:
     check_request(Op.QUOTA_SET, arguments)
     prefix, *limits = arguments
     if not prefix:
-        raise InvalidArgument("coord: a quota needs a prefix: the setting quota-backend-bytes limits the whole store")
+        raise InvalidArgument(
+            "coord: a quota needs a non-empty prefix; to limit the whole store, use the setting quota-backend-bytes"
+        )
     if len(prefix) > QUOTA_PREFIX_BYTES_MAX:
-        raise InvalidArgument(f"coord: the prefix of a quota has at most {QUOTA_PREFIX_BYTES_MAX} bytes")
+        raise InvalidArgument(f"coord: the prefix of a quota must be at most {QUOTA_PREFIX_BYTES_MAX} bytes long")
     if max(limits) > QUOTA_LIMIT_MAX:
-        raise InvalidArgument(f"coord: a limit of a quota is at most {QUOTA_LIMIT_MAX}")
+        raise InvalidArgument(f"coord: a quota's limit must be at most {QUOTA_LIMIT_MAX}")
 
 
 _CHECKS: Final[dict[int, Callable[[Any], None]]] = {

@@ -128,7 +128,7 @@ Notice = ShutdownNotice | LeaderNotice | MembersNotice | ReceivingNotice
 
 def bad_timeout(timeout: object) -> TypeError:
     """Return the error for a timeout that is not a number."""
-    return TypeError(f"a timeout is a number of seconds, such as 5 or 0.5, not {timeout!r}")
+    return TypeError(f"a timeout must be a number of seconds, such as 5 or 0.5, not {timeout!r}")
 
 
 def milliseconds(seconds: float) -> int:
@@ -258,4 +258,4 @@ def decode_message(data: bytes) -> ServerHello | Frame | Notice | None:
             return ReceivingNotice(message[1])
         return ShutdownNotice(message[1]) if kind == _SHUTDOWN else None
     except (TypeError, ValueError, IndexError, KeyError) as error:
-        raise ProtocolViolation(f"not a message of coord.v1: {error}") from error
+        raise ProtocolViolation(f"received a message that is not valid in the protocol coord.v1: {error}") from error

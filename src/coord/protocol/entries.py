@@ -276,11 +276,13 @@ def decode_entry(data: bytes) -> tuple[int, Any, Any]:
     # the log must be applied.
     entry = decode(data, is_counted=False)
     if type(entry) is not list or len(entry) < 4 or type(entry[1]) is not int:
-        raise DecodeError("not an entry of the replicated log")
+        raise DecodeError("the data is not a valid Raft log entry")
     if entry[0] != ENTRY_FORMAT:
-        raise DecodeError(f"entry format {entry[0]!r} is newer than this release knows: upgrade first")
+        raise DecodeError(
+            f"the log entry has format {entry[0]!r}, which is newer than this release supports: upgrade coord first"
+        )
     if type(entry[3]) is not (list if entry[1] == EntryKind.WRITES else bytes):
-        raise DecodeError("not an entry of the replicated log")
+        raise DecodeError("the data is not a valid Raft log entry")
     return entry[1], entry[2], entry[3]
 
 

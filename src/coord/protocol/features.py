@@ -68,8 +68,14 @@ def why_unreadable(needs: int, release: str, oldest: int = OLDEST, newest: int =
     `needs` is the cluster version that the directory requires, and `release` is the release name recorded in it.
     """
     if needs > newest:
-        return f"it needs coord {release} or later: start that on it, or go back with 'coord upgrade lower' first"
+        return (
+            f"it needs coord {release} or later: start such a release on this data directory, or, to downgrade, first "
+            "run 'coord upgrade lower' under that release"
+        )
     if needs < oldest:
         between = RELEASES[oldest]
-        return f"it is of coord {release}: start coord {between} on it first, and finish that upgrade"
+        return (
+            f"it was written by coord {release}, which is too old to upgrade from directly: first start coord "
+            f"{between} on this data directory, and finish that upgrade"
+        )
     return ""

@@ -76,18 +76,18 @@ def check_fields(what: str, items: Any, fields: tuple[Field, ...], required: int
     if type(items) is not list:
         raise InvalidArgument(f"coord: the arguments of {what} must be an array, not {name_of(items)}")
     if len(items) > len(fields):
-        raise Unimplemented(f"coord: this release knows no item {len(fields) + 1} of {what}")
+        raise Unimplemented(f"coord: {what} has more than the {len(fields)} items that this release supports")
     if len(items) < required:
-        raise InvalidArgument(f"coord: {what} lacks {fields[len(items)].name}")
+        raise InvalidArgument(f"coord: {what} is missing the field '{fields[len(items)].name}'")
     item: Any
     for item, expected in zip(items, fields, strict=False):
         if type(item) is not expected.type:
             word = _WORD[expected.kind]
-            raise InvalidArgument(f"coord: {expected.name} of {what} must be {word}, not {name_of(item)}")
+            raise InvalidArgument(f"coord: the field '{expected.name}' of {what} must be {word}, not {name_of(item)}")
         if expected.kind is INT and not -_INT64 <= item < _INT64:
-            raise InvalidArgument(f"coord: {expected.name} of {what} must fit in 64 bits")
+            raise InvalidArgument(f"coord: the field '{expected.name}' of {what} must fit in 64 bits")
         if expected.kind is UINT and not 0 <= item < _UINT64:
-            raise InvalidArgument(f"coord: {expected.name} of {what} must be 0 … 2^64-1")
+            raise InvalidArgument(f"coord: the field '{expected.name}' of {what} must be between 0 and 2^64-1")
 
 
 def read_fields(what: str, items: Any, fields: tuple[Field, ...]) -> list[Any]:
@@ -99,13 +99,15 @@ def read_fields(what: str, items: Any, fields: tuple[Field, ...]) -> list[Any]:
     if type(items) is not list:
         raise DecodeError(f"{what} must be an array, not {name_of(items)}")
     if len(items) < len(fields):
-        raise DecodeError(f"{what} lacks {fields[len(items)].name}")
+        raise DecodeError(f"{what} is missing the field '{fields[len(items)].name}'")
     item: Any
     for item, expected in zip(items, fields, strict=False):
         if type(item) is not expected.type:
-            raise DecodeError(f"{expected.name} of {what} must be {_WORD[expected.kind]}, not {name_of(item)}")
+            raise DecodeError(
+                f"the field '{expected.name}' of {what} must be {_WORD[expected.kind]}, not {name_of(item)}"
+            )
         if expected.kind is UINT and not 0 <= item < _UINT64:
-            raise DecodeError(f"{expected.name} of {what} must be 0 … 2^64-1")
+            raise DecodeError(f"the field '{expected.name}' of {what} must be between 0 and 2^64-1")
     return items[: len(fields)]
 
 

@@ -64,7 +64,8 @@ def each_reply(replies: list[Any]) -> list[Any]:
             first, revision, _, _, count = reply[:_ITEMS]
             if count + len(each) > REQUESTS_OPEN_PER_CONNECTION:
                 raise ProtocolViolation(
-                    f"replies to more than {REQUESTS_OPEN_PER_CONNECTION} requests, which can be open"
+                    f"a message has replies to more than {REQUESTS_OPEN_PER_CONNECTION} requests, which is the most "
+                    "that can be pending on one connection"
                 )
             each += [[first + offset, revision + offset, None] for offset in range(count)]
         else:

@@ -135,8 +135,8 @@ def needs_note(key: bytes, kind: int, permits: int) -> bool:
 def check_lock(key: Any, kind: Any, permits: Any) -> None:
     """Raise `InvalidArgument` unless these are a valid key, kind and number of permits for a `lock-wait` request."""
     if type(key) is not bytes or b"/" not in key:
-        raise InvalidArgument("coord: the key of a lock-wait must be a name, a slash and a lease id")
+        raise InvalidArgument("coord: the key in a request to wait for a lock must have the form NAME/LEASE_ID")
     if type(kind) is not int or not 0 <= kind <= _KIND_MAX:
-        raise InvalidArgument(f"coord: the kind of a lock-wait must be 0 … {_KIND_MAX}")
+        raise InvalidArgument(f"coord: the lock kind in a request to wait for a lock must be 0 to {_KIND_MAX}")
     if type(permits) is not int or permits < 1:
-        raise InvalidArgument("coord: a lock-wait needs at least one permit")
+        raise InvalidArgument("coord: the number of permits in a request to wait for a lock must be at least 1")

@@ -28,7 +28,7 @@ class LossCause(StrEnum):
 def checked_cause(cause: str) -> str:
     """Return `cause` unchanged if it is a `LossCause`, and otherwise raise `InvalidArgument`."""
     if cause not in tuple(LossCause):
-        raise InvalidArgument(f"coord: cause of session_lost must be one of {', '.join(LossCause)}")
+        raise InvalidArgument(f"coord: the cause in a session_lost request must be one of {', '.join(LossCause)}")
     return cause
 
 
@@ -38,5 +38,5 @@ def bounded_keys(keys: list[Any]) -> list[bytes]:
     Raises `InvalidArgument` if a key is not a byte string.
     """
     if not all(type(key) is bytes for key in keys[:KEYS_MAX]):
-        raise InvalidArgument("coord: keys of session_lost must be byte strings")
+        raise InvalidArgument("coord: the keys in a session_lost request must be byte strings")
     return [key[:KEY_BYTES_MAX] for key in keys[:KEYS_MAX]]

@@ -38,9 +38,11 @@ def check_password(password: str) -> None:
     """Raise `InvalidArgument` for a password that bcrypt cannot take."""
     secret = password.encode()
     if len(secret) > PASSWORD_BYTES_MAX:
-        raise InvalidArgument(f"coord: a password has at most {PASSWORD_BYTES_MAX} bytes, not {len(secret)}")
+        raise InvalidArgument(
+            f"coord: a password must be at most {PASSWORD_BYTES_MAX} bytes long, but this one has {len(secret)}"
+        )
     if b"\0" in secret:
-        raise InvalidArgument("coord: a password has no zero bytes")
+        raise InvalidArgument("coord: a password must not contain NUL bytes")
 
 
 def hash_password(password: str, salt: bytes) -> str:

@@ -102,7 +102,7 @@ def decode_message(data: bytes, admit: Callable[[], None] = lambda: None) -> Mes
             return _decode_requests(message)
         if kind == _HELLO:
             return _decode_hello(message)
-        return Refused([], Unimplemented(f"coord: this release knows no message of kind {kind}"))
+        return Refused([], Unimplemented(f"coord: this release does not support messages of kind {kind}"))
     return Refused([], InvalidArgument(f"coord: the kind of a message must be an integer, not {name_of(kind)}"))
 
 
@@ -116,7 +116,13 @@ def _decode_writes(message: list[Any], admit: Callable[[], None]) -> Message:
     if isinstance(ids, IdRun) and not (len(message) > 4 and type(message[4]) is bytes and len(ids) <= len(message[4])):
         # Each write takes at least one byte of the body. Without this check, a few bytes could name a huge range of
         # ids, and the node would have to send an error for each.
-        return Refused([], InvalidArgument(f"coord: a run of {len(ids)} ids needs a body of as many writes"))
+        return Refused(
+            [],
+            InvalidArgument(
+                f"coord: malformed writes message: it has a range of {len(ids)} request ids, so its body must have the "
+                "same number of writes"
+            ),
+        )
     try:
         if not 5 <= len(message) <= 6:
             _refuse_length("writes", 5 if len(message) < 5 else 6, len(message))
@@ -125,16 +131,16 @@ def _decode_writes(message: list[Any], admit: Callable[[], None]) -> Message:
             _check_uint("client", client)
             _check_uint("low", low)
         if type(body) is not bytes:
-            raise InvalidArgument(f"coord: the body of writes must be a byte string, not {name_of(body)}")
+            raise InvalidArgument(f"coord: the body of a writes message must be a byte string, not {name_of(body)}")
         if len(body) > SHORT_MESSAGE_BYTES:
             admit()
         try:
             decoded = decode(body)
         except DecodeError as error:
-            raise InvalidArgument(f"coord: the body of writes: {error}") from None
+            raise InvalidArgument(f"coord: cannot decode the body of a writes message: {error}") from None
         count = check_body(decoded)
         if count != len(ids):
-            raise InvalidArgument(f"coord: {len(ids)} ids for {count} writes")
+            raise InvalidArgument(f"coord: malformed writes message: it has {len(ids)} request ids for {count} writes")
         waits = _decode_waits(message[5], ids, decoded) if len(message) > 5 else None
     except ApiError as error:
         return Refused([request_id for request_id, _ in ids], error)
@@ -143,14 +149,20 @@ def _decode_writes(message: list[Any], admit: Callable[[], None]) -> Message:
 
 def _decode_waits(items: Any, ids: Ids, writes: list[Any]) -> dict[int, PutWait]:
     if type(items) is not list or not 0 < len(items) <= len(ids) or is_run(writes):
-        raise InvalidArgument("coord: item 6 of writes must be an array with at most one put-wait for each leased put")
+        raise InvalidArgument(
+            "coord: item 6 of a writes message must be an array with at most one request to wait for a lock (put-wait) "
+            "for each put that has a lease"
+        )
     waits = {}
     for item in items:
         check_fields("put-wait", item, _PUT_WAIT, required=4)
         position, kind, permits, tries_once = item
         _, op, _, arguments = writes[position] if position < len(writes) else (None,) * 4
         if op != _PUT or type(arguments) is not list or len(arguments) < 3:
-            raise InvalidArgument(f"coord: write {position} must be a put with a lease, because it has a put-wait")
+            raise InvalidArgument(
+                f"coord: write {position} must be a put with a lease, because a request to wait for a lock (put-wait) "
+                "refers to it"
+            )
         check_lock(arguments[0], kind, permits)
         request_id = ids.ids[position] if isinstance(ids, IdRun) else ids[position][0]
         waits[request_id] = arguments[0], kind, permits, tries_once
@@ -212,7 +224,12 @@ def _decode_requests(message: list[Any]) -> Message:
 
 
 def _too_many(count: int) -> Refused:
-    return Refused([], InvalidArgument(f"coord: a message has at most {_IDS_MAX} requests, not {count}: split it"))
+    return Refused(
+        [],
+        InvalidArgument(
+            f"coord: a message may contain at most {_IDS_MAX} requests, but this one has {count}: split it"
+        ),
+    )
 
 
 def _refuse_request(item: Any) -> tuple[int, ApiError]:
@@ -240,9 +257,11 @@ def _decode_hello(message: list[Any]) -> Message:
             _refuse_length("hello", 4, len(message))
         _check_uint("version", message[1])
         if message[1] == 0:
-            raise InvalidArgument("coord: protocol versions begin with 1")
+            raise InvalidArgument("coord: the protocol version in the hello message must be at least 1")
         if type(message[2]) is not str:
-            raise InvalidArgument(f"coord: the name in hello must be text, not {name_of(message[2])}")
+            raise InvalidArgument(
+                f"coord: the client name in the hello message must be a string, not {name_of(message[2])}"
+            )
         cluster = message[3] if len(message) > 3 else 0
         _check_uint("cluster", cluster)
     except ApiError as error:
@@ -257,7 +276,7 @@ def _check_uint(name: str, value: Any) -> None:
 
 def _refuse_length(what: str, known: int, length: int) -> None:
     if length > known:
-        raise Unimplemented(f"coord: this release knows no item {known + 1} of {what}")
+        raise Unimplemented(f"coord: {what} has more than the {known} items that this release supports")
     raise InvalidArgument(f"coord: {what} must have {known} items, not {length}")
 
 

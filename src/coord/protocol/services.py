@@ -27,24 +27,27 @@ def encode_document(address: str, metadata: Mapping[str, Any] | None) -> bytes:
         document["metadata"] = dict(metadata)
         for name in metadata:
             if not isinstance(name, str):
-                raise TypeError(f"keys of metadata are str, not {type(name).__name__}: {name!r}")
+                raise TypeError(f"metadata keys must be str, not {type(name).__name__}: {name!r}")
     try:
         text = json.dumps(document, ensure_ascii=False, allow_nan=False, separators=(",", ":"))
         encoded = text.encode()
     except TypeError as error:
-        raise TypeError(f"metadata must fit into JSON: {error}") from None
+        raise TypeError(f"metadata must be serializable as JSON: {error}") from None
     except ValueError as error:
-        raise ValueError(f"metadata must fit into JSON: {error}") from None
+        raise ValueError(f"metadata must be serializable as JSON: {error}") from None
     if len(encoded) > DOCUMENT_BYTES_MAX:
-        raise ValueError(f"address and metadata take {len(encoded)} bytes, {DOCUMENT_BYTES_MAX} are allowed")
+        raise ValueError(
+            f"the address and metadata together are {len(encoded)} bytes long, but at most {DOCUMENT_BYTES_MAX} are "
+            "allowed"
+        )
     return encoded
 
 
 def _check_address(address: str) -> None:
     if not isinstance(address, str):
-        raise TypeError(f"an address is str, not {type(address).__name__}")
+        raise TypeError(f"an address must be str, not {type(address).__name__}")
     if not address or len(address) > ADDRESS_CHARACTERS_MAX:
-        raise ValueError(f"an address has 1 to {ADDRESS_CHARACTERS_MAX} characters")
+        raise ValueError(f"an address must be 1 to {ADDRESS_CHARACTERS_MAX} characters long")
     if " " in address or not address.isprintable():
         raise ValueError(f"{address!r} is not an address: it has spaces or control characters")
 

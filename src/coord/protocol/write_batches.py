@@ -58,17 +58,21 @@ def check_body(body: Any) -> int:
     no write of the body can be applied. A run of plain puts is fully validated here, and does not need `check_write`.
     """
     if type(body) is not list or not body:
-        raise InvalidArgument("coord: the body must be an array of at least one write")
+        raise InvalidArgument("coord: the body of a writes message must be an array of at least one write")
     number = body[0]
     if type(number) is not int:
         _check_writes(body)
         return len(body)
     items = len(body) - 1
     if not items or items % 2 or [*map(type, body)].count(bytes) != items or not all(body[1::2]):
-        raise InvalidArgument("coord: a run of puts must be an array [number, key, value, key, value, …], no key empty")
+        raise InvalidArgument(
+            "coord: a batch of plain puts must be an array [number, key, value, key, value, …] in which no key is empty"
+        )
     count = items // 2
     if not 0 <= number <= _UINT64 - count:
-        raise InvalidArgument("coord: the numbers of a run of puts must be unsigned integers of 64 bits")
+        raise InvalidArgument(
+            "coord: the sequence numbers in a batch of plain puts must be unsigned integers of 64 bits"
+        )
     return count
 
 
@@ -78,14 +82,16 @@ def _check_writes(body: list[Any]) -> None:
             _refuse_shape(write)
         number = write[0]
         if type(number) is not int or not 0 <= number < _UINT64:
-            raise InvalidArgument(f"coord: the number of a write must be an unsigned integer, not {name_of(number)}")
+            raise InvalidArgument(
+                f"coord: the sequence number of a write must be an unsigned integer, not {name_of(number)}"
+            )
         if write[1] == _REGISTER and len(body) > 1:
-            raise InvalidArgument("coord: register must be alone in its body")
+            raise InvalidArgument("coord: a client's register operation must be the only write in its message")
 
 
 def _refuse_shape(write: Any) -> None:
     if type(write) is list and len(write) > 4:
-        raise Unimplemented("coord: this release knows no item 5 of a write")
+        raise Unimplemented("coord: a write has more than the 4 items that this release supports")
     raise InvalidArgument("coord: a write must be an array [number, op, guard, arguments]")
 
 

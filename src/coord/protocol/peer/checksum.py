@@ -47,4 +47,7 @@ def verify_checksum(data: bytes, position: int) -> None:
     anyway.
     """
     if data[0] == _EMPTY_ARRAY + position + 1 and crc32c(data) != _RESIDUE:
-        raise DecodeError("a frame has a wrong checksum: check the network and the memory of both hosts")
+        raise DecodeError(
+            "a message from another member has a wrong checksum, so it was corrupted on the way: check the network and "
+            "the memory of both hosts"
+        )

@@ -88,7 +88,10 @@ class Replacement:
         later = item[len(_REPLACEMENT) :] or [0, 0, 0, 0, []]
         floor, committed, copied, first, keys = read_fields("a replacement", later, _REPLACEMENT_SINCE_0_6)
         if len(keys) > _URLS_MAX or any(type(key) is not bytes for key in keys):
-            raise DecodeError(f"the keys of a replacement must be at most {_URLS_MAX} byte strings")
+            raise DecodeError(
+                f"malformed peer message: the keys in a record of a replaced cluster must be at most {_URLS_MAX} byte "
+                "strings"
+            )
         old_urls = _read_urls("a replacement", urls)
         return cls(
             old, new, made_ms, Choice.from_wire(choice), old_urls, floor, (committed, copied), first, tuple(keys)
@@ -144,7 +147,7 @@ def read_cluster_status(what: str, items: list[Any], position: int) -> ClusterSt
     name = f"the status of {what}"
     cluster_id, started_ms, rows, served = read_fields(name, items[position], _STATUS)
     if len(rows) > REPLACEMENTS_MAX:
-        raise DecodeError(f"{name} has more than {REPLACEMENTS_MAX} replacements")
+        raise DecodeError(f"malformed peer message: {name} lists more than {REPLACEMENTS_MAX} replaced clusters")
     interval = tuple(read_fields(name, served, _SERVED)) if served else None
     is_used, revision, urls = read_fields(name, items[position][len(_STATUS) :] or [True, 0, []], _STATUS_SINCE_0_6)
     replacements = tuple(map(Replacement.from_wire, rows))
@@ -153,5 +156,5 @@ def read_cluster_status(what: str, items: list[Any], position: int) -> ClusterSt
 
 def _read_urls(what: str, urls: list[Any]) -> tuple[str, ...]:
     if len(urls) > _URLS_MAX or any(type(url) is not str for url in urls):
-        raise DecodeError(f"the URLs of {what} must be at most {_URLS_MAX} texts")
+        raise DecodeError(f"malformed peer message: the URLs of {what} must be at most {_URLS_MAX} strings")
     return tuple(urls)

@@ -126,16 +126,18 @@ def decode_frame(data: bytes) -> list[PeerMessage]:
     kind, sender, to, items = read_fields("a frame", decode(data), _FRAME)
     verify_checksum(data, len(_FRAME))
     if kind != PeerFrame.MESSAGES:
-        raise DecodeError(f"messages come in frames of kind {int(PeerFrame.MESSAGES)}, not {kind}")
+        raise DecodeError(
+            f"malformed peer frame: expected a frame of messages (kind {int(PeerFrame.MESSAGES)}), but got kind {kind}"
+        )
     if not items:
-        raise DecodeError("a frame without messages")
+        raise DecodeError("malformed peer frame: it contains no messages")
     messages = []
     for item in items:
         if type(item) is not list or not item:
-            raise DecodeError(f"a message must be an array that begins with its kind, not {name_of(item)}")
+            raise DecodeError(f"a peer message must be an array that begins with its kind, not {name_of(item)}")
         decoder = _DECODERS.get(item[0]) if type(item[0]) is int else None
         if decoder is None:
-            raise DecodeError(f"this release knows no message of kind {item[0]!r}")
+            raise DecodeError(f"this release does not support peer messages of kind {item[0]!r}")
         messages.append(decoder(item, sender, to))
     return messages
 
@@ -186,9 +188,9 @@ def check_call(arguments: list[Any]) -> None:
     """
     try:
         if count_items(encode(arguments)) > CBOR_ITEMS_MAX - _ITEMS_AROUND_CALL:
-            raise DecodeError("it has too many items")
+            raise DecodeError("it contains too many items")
     except DecodeError as error:
-        raise InvalidArgument(f"coord: this request cannot be passed to the leader: {error}") from None
+        raise InvalidArgument(f"coord: this request cannot be forwarded to the leader: {error}") from None
 
 
 def _encode_call(message: Call, parts: list[bytes]) -> None:
@@ -225,14 +227,20 @@ def _decode_append(item: list[Any], sender: int, to: int) -> Append:
     _check_all("append's entries", datas, bytes)
     _check_all("append's terms", runs, int)
     if len(runs) % 2 or sum(runs[1::2]) != len(datas):
-        raise DecodeError(f"append's terms must be pairs of term and count, for {len(datas)} entries together")
+        raise DecodeError(
+            "malformed Raft append message: its terms must be pairs of term and count, whose counts add up to its "
+            f"{len(datas)} entries"
+        )
     if previous_index + len(datas) >= _UINT64:
-        raise DecodeError("append's entries go beyond the last index")
+        raise DecodeError("malformed Raft append message: its entries go beyond the highest possible log index")
     entries: list[tuple[int, int, bytes]] = []
     last_term = previous_term
     for entry_term, count in zip(runs[::2], runs[1::2], strict=True):
         if count < 1 or not last_term <= entry_term <= term:
-            raise DecodeError(f"append's terms must rise from {previous_term} to {term} at most, each with a count")
+            raise DecodeError(
+                "malformed Raft append message: the terms of its entries must be in ascending order between "
+                f"{previous_term} and {term}, each with a count of at least 1"
+            )
         start = len(entries)
         first = previous_index + 1 + start
         # `strict` must be False, because `repeat` is infinite. The range and the slice both have `count` items.
@@ -246,7 +254,9 @@ def _decode_propose(item: list[Any], sender: int, to: int) -> Propose:
     _check_all("propose's entries", datas, bytes)
     _check_all("propose's numbers", numbers, int)
     if len(numbers) != len(datas):
-        raise DecodeError(f"propose has {len(numbers)} numbers for {len(datas)} entries")
+        raise DecodeError(
+            f"malformed peer message 'propose': it has {len(numbers)} proposal numbers for {len(datas)} entries"
+        )
     return Propose(sender, to, list(zip(numbers, datas, strict=True)))
 
 
@@ -254,8 +264,10 @@ def _decode_proposed(item: list[Any], sender: int, to: int) -> Proposed:
     _, leader, results = read_fields("proposed", item, _PROPOSED)
     for result in results:
         if type(result) is not list or len(result) < 3:
-            raise DecodeError(f"a result of proposed must be an array of 3 items, not {name_of(result)}")
-        _check_all("a result of proposed", result[:3], int)
+            raise DecodeError(
+                f"each result in the peer message 'proposed' must be an array of 3 items, not {name_of(result)}"
+            )
+        _check_all("each result in the peer message 'proposed'", result[:3], int)
     return Proposed(sender, to, [(number, term, index) for number, term, index, *_ in results], leader)
 
 
@@ -267,14 +279,16 @@ def _decode_call(item: list[Any], sender: int, to: int) -> Call:
 def _decode_call_reply(item: list[Any], sender: int, to: int) -> CallReply:
     _, call_id, is_unhandled = read_fields("call-reply", item, _CALL_REPLY)
     if len(item) < 5:
-        raise DecodeError("call-reply lacks its result or its error")
+        raise DecodeError("malformed peer message 'call-reply': its result field or its error field is missing")
     result, error = item[3:5]
     if (result is None) == (error is None):
-        raise DecodeError("call-reply must have either a result or an error")
+        raise DecodeError("malformed peer message 'call-reply': it must have either a result or an error")
     if result is not None and type(result) is not bytes:
-        raise DecodeError(f"result of call-reply must be a byte string, not {name_of(result)}")
+        raise DecodeError(
+            f"malformed peer message 'call-reply': its result must be a byte string, not {name_of(result)}"
+        )
     if error is not None:
-        error = read_fields("the error of call-reply", error, _ERROR)
+        error = read_fields("the error in the peer message 'call-reply'", error, _ERROR)
     return CallReply(sender, to, call_id, result, error, is_unhandled)
 
 
@@ -290,7 +304,7 @@ def _check_all(what: str, items: list[Any], kind: type[Any]) -> None:
         if type(item) is not kind:
             raise DecodeError(f"{what} must be of type {kind.__name__}, not {type(item).__name__}")
         if kind is int and not 0 <= item < _UINT64:
-            raise DecodeError(f"{what} must be 0 … 2^64-1")
+            raise DecodeError(f"{what} must be between 0 and 2^64-1")
 
 
 _ENCODERS: Final[dict[type[Any], Callable[[Any, list[bytes]], None]]] = {

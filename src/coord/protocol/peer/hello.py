@@ -240,11 +240,17 @@ def decode_hello(data: bytes) -> Hello:
     sent = decode(data)
     items = dict(zip((one.name for one in _HELLO), read_fields("the hello", sent, _HELLO), strict=True))
     if items["kind"] != PeerFrame.HELLO or not items["version"]:
-        raise DecodeError(f"a link begins with a hello, not with kind {items['kind']} of version {items['version']}")
+        raise DecodeError(
+            f"a peer connection must begin with a handshake (hello), but began with a frame of kind {items['kind']}, "
+            f"version {items['version']}"
+        )
     try:
         purpose = Purpose(items["purpose"])
     except ValueError:
-        raise DecodeError(f"this release knows no link for purpose {items['purpose']}") from None
+        raise DecodeError(
+            "this release does not support the type of peer connection that the handshake asks for (purpose "
+            f"{items['purpose']})"
+        ) from None
     later = sent[len(_HELLO) :]
     listen_urls, claimants = read_fields("the hello", later, _HELLO_LATER) if later else ([], [])
     hello = Hello(
@@ -311,10 +317,14 @@ def decode_answer(data: bytes) -> Welcome | Refusal:
     sent = items
     items = read_fields("the welcome", sent, _WELCOME)
     if items[0] != PeerFrame.WELCOME or not items[1]:
-        raise DecodeError(f"a hello is answered by a welcome, not by kind {items[0]} of version {items[1]}")
+        raise DecodeError(
+            f"expected a reply to the peer handshake (welcome), but got a frame of kind {items[0]}, version {items[1]}"
+        )
     _, version, cluster_id, member, your_member, members, incarnation, boot, nonce, leader = items
     if len(members) > _MEMBERS_MAX:
-        raise DecodeError(f"the welcome has {len(members)} members")
+        raise DecodeError(
+            f"the reply to the peer handshake lists {len(members)} members, but at most {_MEMBERS_MAX} are allowed"
+        )
     welcome = Welcome(
         cluster_id,
         member,
@@ -348,5 +358,5 @@ def _member(item: Any) -> Member:
 def _texts(what: str, items: list[Any]) -> tuple[str, ...]:
     for item in items:
         if type(item) is not str:
-            raise DecodeError(f"a URL of {what} must be text, not {name_of(item)}")
+            raise DecodeError(f"a URL of {what} must be a string, not {name_of(item)}")
     return tuple(items)

@@ -43,7 +43,7 @@ class MemberKeys:
             keys = {int(member, 16): bytes.fromhex(key) for member, key in found["keys"].items()}
             return MemberKeys(int(found["cluster"], 16), int(found["index"]), keys)
         except (ValueError, TypeError, KeyError, AttributeError, OverflowError, RecursionError):
-            raise ValueError("this is no list of the members' keys") from None
+            raise ValueError("the text is not a valid list of the members' registered keys") from None
 
 
 def read_member_keys(what: str, items: list[Any], position: int) -> MemberKeys | None:
@@ -52,5 +52,7 @@ def read_member_keys(what: str, items: list[Any], position: int) -> MemberKeys |
         return None
     cluster_id, index, is_required, rows = read_fields(f"the keys of {what}", items[position], _FIELDS)
     if not all(type(row) is list and [*map(type, row[:2])] == [int, bytes] for row in rows):
-        raise DecodeError(f"each key of {what} must be a member's id and bytes")
+        raise DecodeError(
+            f"malformed peer message: each member key in {what} must be a pair of a member id and a byte string"
+        )
     return MemberKeys(cluster_id, index, {row[0]: row[1] for row in rows} if is_required else None)

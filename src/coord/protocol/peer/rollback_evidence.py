@@ -68,13 +68,16 @@ def read_evidence(what: str, items: list[Any], position: int) -> RollbackEvidenc
     """
     if len(items) <= position or items[position] is None:
         return None
-    name = f"the evidence of {what}"
+    name = f"the data for detecting disk rollbacks in {what}"
     *ids, is_rejoining, former, rows = read_fields(name, items[position], _FIELDS)
     if len(former) > _ROWS_MAX or len(rows) > _ROWS_MAX:
-        raise DecodeError(f"{name} has more than {_ROWS_MAX} rows")
+        raise DecodeError(f"malformed peer message: {name} has more than {_ROWS_MAX} rows")
     for incarnation in former:
         if type(incarnation) is not int or incarnation < 1:
-            raise DecodeError(f"a former incarnation of {what} must be a positive integer, not {name_of(incarnation)}")
+            raise DecodeError(
+                f"malformed peer message: the id of a former data directory (incarnation) in {what} must be a positive "
+                f"integer, not {name_of(incarnation)}"
+            )
     committed = (ids[0], ids[1])
     last = (ids[2], ids[3])
     term = 0

@@ -73,7 +73,7 @@ def encode_snapshot_frame(frame: SnapshotFrame) -> bytes:
     for kind, (make, fields) in _FRAMES.items():
         if type(frame) is make:
             return encode([int(kind), *[getattr(frame, field.name) for field in fields[1:]]])
-    raise TypeError(f"{frame!r} is no frame of a snapshot")
+    raise TypeError(f"{frame!r} is not a frame of a snapshot transfer")
 
 
 def decode_snapshot_frame(data: bytes) -> SnapshotFrame:
@@ -81,7 +81,9 @@ def decode_snapshot_frame(data: bytes) -> SnapshotFrame:
     items = decode(data)
     kind = items[0] if type(items) is list and items else items
     if type(kind) is not int or kind not in _BY_KIND:
-        raise DecodeError(f"a snapshot has no frame of kind {name_of(kind)}")
+        raise DecodeError(
+            f"received a frame of an unknown kind during a snapshot transfer: the kind is {name_of(kind)}"
+        )
     make, fields = _BY_KIND[kind]
     frame: SnapshotFrame = make(*read_fields(f"a frame of kind {kind}", items, fields)[1:])
     return frame
