@@ -116,7 +116,7 @@ def parse_urls(text: str, parse: Callable[[str], Url] = parse_url) -> tuple[Url,
     """Parse a comma-separated list of URLs. Raises ValueError if the list is empty or has a duplicate."""
     urls = tuple(parse(item.strip()) for item in text.split(","))
     if len(set(urls)) != len(urls):
-        raise ValueError("each URL once")
+        raise ValueError("a list of URLs without duplicates")
     return urls
 
 

@@ -19,18 +19,28 @@ def unserved_urls(config: ServeConfig, certified: Collection[str] | None) -> Ite
     for url in config.advertise_client_urls:
         listeners = _listeners(url, config.listen_client_urls)
         if not listeners:
-            yield url, "listen-client-urls has no such address"
+            yield (
+                url,
+                "the node advertises this URL but does not listen on it: it matches no address in listen-client-urls",
+            )
         elif not url.is_tls and all(one.is_tls for one in listeners):
-            yield url, "the node takes only TLS there: write https:// in advertise-client-urls"
+            yield url, "the node accepts only TLS at this address: use https:// in advertise-client-urls"
         elif url.is_tls and not (config.cert_file or config.has_own_client_certificate):
-            yield url, "the node has no certificate: set cert-file and key-file, or advertise http://"
+            yield (
+                url,
+                "the URL has https://, but the node has no certificate: set cert-file and key-file, or advertise "
+                "http://",
+            )
         elif url.is_tls and certified is not None and not is_certified(url.host, certified):
-            yield url, f"the certificate in {config.cert_file} does not name {url.host}"
+            yield url, f"the certificate in {config.cert_file} is not valid for the host {url.host}"
     for url in config.initial_advertise_peer_urls:
         # Loopback peer URLs are not reported. If one has another port than the listener, it is a local proxy that
         # injects link failures, as in `coord dev`.
         if not url.is_loopback and not _listeners(url, config.listen_peer_urls):
-            yield url, "listen-peer-urls has no such address"
+            yield (
+                url,
+                "the node advertises this URL but does not listen on it: it matches no address in listen-peer-urls",
+            )
 
 
 def _listeners(url: Url, listening: Sequence[Url]) -> list[Url]:

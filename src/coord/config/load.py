@@ -82,7 +82,10 @@ def read_file(path: str) -> str:
     with Path(path).open("rb") as file:
         data = file.read(_FILE_BYTES_MAX + 1)
     if len(data) > _FILE_BYTES_MAX:
-        raise ValueError(f"it has more than {_FILE_BYTES_MAX // KIB} KiB; name a file of settings")
+        raise ValueError(
+            f"the file is larger than {_FILE_BYTES_MAX // KIB} KiB, which is too large for a configuration file; check "
+            "the path"
+        )
     return decode_text(data)
 
 
@@ -124,7 +127,7 @@ def config_of(settings: Mapping[str, Setting], earlier_problems: Iterable[str] =
             else:
                 values[option.attribute] = option.parse(setting.text)
         except ValueError as error:
-            problems.append(f"--{name} is {setting}; allowed is {error}")
+            problems.append(f"--{name} is {setting}; expected {error}")
     if problems:
         raise ConfigError(join_lines(problems))
     sources = {name: setting.kind for name, setting in settings.items()}
@@ -153,7 +156,7 @@ def _gather(
 ) -> tuple[dict[str, Setting], list[str]]:
     """Return each option's setting from the source with the highest precedence, and the errors found while reading."""
     settings: dict[str, Setting] = {}
-    problems = [f"--{name} is no option{_suggestion(name)}" for name in flags if name not in _BY_NAME]
+    problems = [f"--{name} is not a known option{_suggestion(name)}" for name in flags if name not in _BY_NAME]
     for option in OPTIONS:
         given = flags.get(option.name)
         if given is not None:
@@ -177,9 +180,9 @@ def _gather(
             if len(problems) == _PROBLEMS_MAX:
                 break
             if name not in _BY_NAME or name == "config-file":
-                problems.append(f"{file.text}: {name} is no option{_suggestion(name)}")
+                problems.append(f"{file.text}: {name} is not a known option{_suggestion(name)}")
             elif not all(map(_is_plain, value if isinstance(value, list) else [value])):
-                problems.append(f"{file.text}: {name} takes a text, a number, true or false, or a list of those")
+                problems.append(f"{file.text}: {name} must be a string, a number, true or false, or a list of those")
             else:
                 settings.setdefault(name, Setting(_as_text(value, name), "file", f"from {file.text}"))
     return settings, problems
@@ -194,15 +197,15 @@ def empty_file_problems(file: str, default_dir: str, advice: str) -> list[str]:
     if has_member(default_dir):
         return []
     return [
-        f"{file} has no settings, so the node would found an empty cluster in {default_dir}: restore that file, or "
-        f"{advice}"
+        f"{file} has no settings, so the node would create a new, empty cluster in {default_dir}: restore that file, "
+        f"or {advice}"
     ]
 
 
 def _yaml_hint(text: str) -> str:
     if _YAML_LINE.search(text) is None:
         return ""
-    return '; it looks like YAML, and TOML is wanted, such as name = "n1". `coord etcd` reads the YAML of etcd'
+    return '; it looks like YAML, but must be TOML, such as name = "n1". To use an etcd YAML file, run `coord etcd`'
 
 
 def _is_plain(value: object) -> bool:
@@ -228,9 +231,9 @@ def _as_text(value: object, name: str) -> str:
 
 def _suggestion(name: str) -> str:
     if name.replace("_", "-") == "force-new-cluster":
-        return "; 'coord recover' does that, once"
+        return "; to force a new cluster, run 'coord recover' once instead"
     close = difflib.get_close_matches(name.replace("_", "-"), _BY_NAME, 1)
-    return f"; is {close[0]} meant?" if close else "; `coord serve --help` lists them"
+    return f"; did you mean {close[0]}?" if close else "; `coord serve --help` lists all options"
 
 
 def unrecognized_variables(environ: Mapping[str, str], options: Iterable[Option]) -> tuple[str, ...]:
@@ -249,7 +252,7 @@ def _retention(mode: Setting | None, text: str) -> int:
     try:
         return duration_ms(text, plain_ms=_HOUR_MS)
     except ValueError as error:
-        raise ValueError(f"{error}; a plain number is hours") from None
+        raise ValueError(f"{error}; a number without a unit means hours") from None
 
 
 def _explain(name: str, allowed: str, settings: Mapping[str, Setting]) -> str:

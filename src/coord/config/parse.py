@@ -32,14 +32,14 @@ def path(text: str) -> str:
     if not text or not text.isprintable():
         raise ValueError("a path")
     if text != text.strip():
-        raise ValueError("a path without a blank before or behind it: take that out")
+        raise ValueError("a path without leading or trailing whitespace")
     return text
 
 
 def token(text: str) -> str:
     """Validate the value of `--initial-cluster-token`."""
     if not text or not text.isprintable():
-        raise ValueError("a text, not empty, without control character")
+        raise ValueError("a non-empty string without control characters")
     return text
 
 
@@ -83,8 +83,8 @@ def milliseconds(low: int, high: int) -> Callable[[str], int]:
     def parse(text: str) -> int:
         value = duration_ms(text, plain_ms=1)
         if not low <= value <= high:
-            unit = f"; without a unit {text} is milliseconds: is {text}s meant?" if text.isdigit() else ""
-            raise ValueError(f"from {duration_text(low)} to {duration_text(high)}{unit}")
+            unit = f"; without a unit, {text} means milliseconds: did you mean {text}s?" if text.isdigit() else ""
+            raise ValueError(f"a duration from {duration_text(low)} to {duration_text(high)}{unit}")
         return value
 
     return parse
@@ -94,7 +94,7 @@ def token_ttl(text: str) -> int:
     """Parse the lifetime of an auth token, and return it in milliseconds. A plain number is seconds."""
     value = duration_ms(text, plain_ms=1_000)
     if not 1_000 <= value <= 30 * 86_400_000:
-        raise ValueError("from 1s to 720h")
+        raise ValueError("a duration from 1s to 720h")
     return value
 
 
@@ -104,7 +104,7 @@ def size(low: int, high: int) -> Callable[[str], int]:
     def parse(text: str) -> int:
         value = size_bytes(text)
         if not low <= value <= high:
-            raise ValueError(f"from {size_text(low)} to {size_text(high)}")
+            raise ValueError(f"a size from {size_text(low)} to {size_text(high)}")
         return value
 
     return parse
@@ -122,7 +122,9 @@ def feature_gates(text: str) -> tuple[str, ...]:
     for gate in names(text):
         name, _, value = (part.strip() for part in gate.partition("="))
         if name not in _FEATURE_GATES or value.lower() not in ("true", "false", "t", "f", "1", "0"):
-            raise ValueError(f"a list such as InitialCorruptCheck=true, of the gates {', '.join(_FEATURE_GATES)}")
+            raise ValueError(
+                f"a list such as InitialCorruptCheck=true, using only the feature gates {', '.join(_FEATURE_GATES)}"
+            )
     return names(text)
 
 

@@ -85,13 +85,14 @@ class ServeConfig:
 
     config_file: str = optional_path(
         "Member", "FILE",
-        "TOML file with these settings, under the names of the flags. An empty one founds no cluster, unless a flag or "
-        "a variable names the data directory.",
+        "TOML file to read settings from; its keys are the names of these flags. If the file is empty, the node "
+        "refuses to create a new cluster, unless a flag or an environment variable sets the data directory.",
     )  # fmt: skip
     name: str = option("Member", "TEXT", "default", member_name, "Name of this member, unique in the cluster.")
     data_dir: str = option(
         "Member", "DIR", "./coord.data", parse.path,
-        "Directory of the log and the store, created if missing. Never start a member on a copy of another one's.",
+        "Directory for the Raft log and the key-value store, created if missing. Never start a member on a copy of "
+        "another member's data directory.",
     )  # fmt: skip
     listen_client_urls: tuple[Url, ...] = option(
         "Member", "URLS", str(CLIENT_URL_DEFAULT), parse_client_urls,
@@ -108,13 +109,13 @@ class ServeConfig:
     )  # fmt: skip
     listen_metrics_urls: tuple[Url, ...] = optional_list(
         "Member", "URLS", parse_optional_urls,
-        "More addresses for /livez, /readyz, /health and /metrics. They serve no keys, so they need no TLS. https:// "
-        "uses the certificate for clients.",
+        "Additional addresses that serve only /livez, /readyz, /health and /metrics. They give no access to keys, so "
+        "they need no TLS. An https:// URL uses the same certificate as the client URLs.",
     )  # fmt: skip
     feature_gates: tuple[str, ...] = optional_list(
         "Member", "NAME=BOOL,…", parse.feature_gates,
-        "For command lines written for etcd. No gate changes anything: a node always checks its data after a start, "
-        "and keeps the remaining time of leases.",
+        "Accepted for compatibility with etcd, but has no effect: a node always checks its data after it starts, and "
+        "always preserves the remaining TTL of leases.",
     )  # fmt: skip
     initial_advertise_peer_urls: tuple[Url, ...] = option(
         "Cluster", "URLS", "as --listen-peer-urls", parse_peer_urls,
@@ -137,39 +138,41 @@ class ServeConfig:
     )  # fmt: skip
     members_file: str = optional_path(
         "Cluster", "FILE",
-        "The node lists the cluster's members in this file, outside --data-dir. Without --initial-cluster, a restore "
-        "and a node with an empty data directory take the members from it.",
+        "File in which the node keeps a list of the cluster's members. It must be outside --data-dir. If "
+        "--initial-cluster is not set, a restore or a node with an empty data directory reads the members from this "
+        "file.",
     )  # fmt: skip
     auto_rejoin: bool = switch(
         "Cluster",
-        "A member that has lost its data directory rejoins by itself, as a learner. A new cluster begins only when "
-        "every member of --initial-cluster answers as empty. Set it on all members.",
+        "Let a member that has lost its data directory rejoin automatically, as a learner. A new cluster is then "
+        "created only when every member of --initial-cluster reports that it has no data. Set it on all members.",
     )  # fmt: skip
     heartbeat_interval_ms: int = option(
         "Consensus", "DURATION", "100ms", parse.milliseconds(10, 10_000),
-        "Time between two heartbeats of the leader. Use the round-trip time between the members if that is longer. A "
-        "plain number is milliseconds.",
+        "Time between the leader's heartbeats. If the round-trip time between the members is longer, set this to the "
+        "round-trip time. A plain number is milliseconds.",
     )  # fmt: skip
     election_timeout_ms: int = option(
         "Consensus", "DURATION", "1s", parse.milliseconds(50, 50_000),
-        "A leader that is silent for this long is always replaced; at least five heartbeat intervals. A plain "
-        "number is milliseconds.",
+        "Time without a message from the leader after which the members always elect a new one. Must be at least five "
+        "heartbeat intervals. A plain number is milliseconds.",
     )  # fmt: skip
     suspicion_timeout_ms: int = option(
         "Consensus", "DURATION", _seconds(SUSPICION_S_DEFAULT), parse.milliseconds(20, 50_000),
-        "A leader that has been punctual is replaced after a silence of this length, but not before two heartbeat "
-        "intervals. The value of --election-timeout turns that off, and is the default if it is above 1s.",
+        "Shorter election timeout for fast failover: a leader whose heartbeats have been arriving on time is replaced "
+        "after this much silence, but not before two heartbeat intervals. Set it equal to --election-timeout to turn "
+        "this off, which is the default if --election-timeout is above 1s.",
         value=Factory(_default_suspicion, takes_self=True),
     )  # fmt: skip
     snapshot_count: int = option(
         "Consensus", "ENTRIES", "10000", parse.integer(1, 10**9),
-        "Number of applied entries after which the store is synced to disk. A restart replays about as many. Values "
-        f"above {STORE_SYNC_ENTRIES_MAX} have the effect of {STORE_SYNC_ENTRIES_MAX}.",
+        "Number of applied entries after which the store is synced to disk. A restart replays about this many entries. "
+        f"Values above {STORE_SYNC_ENTRIES_MAX} have the effect of {STORE_SYNC_ENTRIES_MAX}.",
     )  # fmt: skip
     corrupt_check_time_ms: int = option(
         "Consensus", "DURATION", _seconds(HASH_CHECK_INTERVAL_S_DEFAULT), parse.milliseconds(0, 30 * 86_400_000),
-        "Time between two hash checks of the members' data. A difference raises the CORRUPT alarm. With 0 they run "
-        "only after a member has started.",
+        "Time between two hash checks of the members' data. A difference raises the CORRUPT alarm. With 0, the check "
+        "runs only after a member has started.",
     )  # fmt: skip
     max_request_bytes: int = option(
         "Limits", "SIZE", size_text(MAX_REQUEST_BYTES_DEFAULT), parse.size(1 * KIB, MAX_REQUEST_BYTES_MAX),
@@ -177,17 +180,17 @@ class ServeConfig:
     )  # fmt: skip
     max_connections: int = option(
         "Limits", "COUNT", str(CONNECTIONS_MAX), parse.integer(1, 1_000_000),
-        "Most connections of clients to this node. Near it, the address that holds the most is refused first. The "
-        "coord command and the page still get in.",
+        "Maximum number of client connections to this node. Near the limit, the address with the most connections is "
+        "refused first. The coord command and the web page can still connect.",
     )  # fmt: skip
     max_txn_ops: int = option(
         "Limits", "COUNT", str(MAX_TXN_OPS_DEFAULT), parse.integer(1, 10_000),
-        "Most compares, and most operations in each branch, of one transaction.",
+        "Maximum number of compares in a transaction, and of operations in each of its branches.",
     )  # fmt: skip
     quota_backend_bytes: int = option(
         "Limits", "SIZE", size_text(QUOTA_BACKEND_BYTES_DEFAULT), parse.quota,
-        "Size of the stored data that raises the NOSPACE alarm: puts and new leases are then refused. 0 is the "
-        "default; a negative number turns the quota off.",
+        "Size of the stored data that raises the NOSPACE alarm: puts and new leases are then refused. 0 selects the "
+        "default size; a negative number turns the quota off.",
     )  # fmt: skip
     watch_progress_notify_interval_ms: int = option(
         "Limits", "DURATION", _seconds(WATCH_PROGRESS_INTERVAL_S_DEFAULT), parse.milliseconds(100, 86_400_000),
@@ -210,8 +213,8 @@ class ServeConfig:
     )  # fmt: skip
     backup_dir: str = optional_path(
         "Backups", "DIR",
-        "Directory for this member's scheduled backups, best on another disk. It must exist. Members take "
-        "turns, so they may have the same directory.",
+        "Directory for this member's scheduled backups, preferably on another disk. It must exist. Members take their "
+        "backups in turn, so they can share a directory.",
     )  # fmt: skip
     backup_interval_ms: int = option(
         "Backups", "DURATION", _seconds(BACKUP_INTERVAL_S_DEFAULT), parse.milliseconds(60_000, 30 * 86_400_000),
@@ -223,23 +226,24 @@ class ServeConfig:
     )  # fmt: skip
     archive_dir: str = optional_path(
         "Backups", "DIR",
-        "Copy the log to this directory, so that a restore can go on from a backup to any later moment. Use another "
-        "disk than that of --data-dir. Members may share the directory.",
+        "Continuously copy the Raft log to this directory, so that a restore can roll forward from a backup to any "
+        "later point in time. Use a different disk from that of --data-dir. Members may share the directory.",
     )  # fmt: skip
     finish_upgrade_after_ms: int = option(
         "Upgrades", "DURATION", _seconds(FINISH_UPGRADE_AFTER_S_DEFAULT), parse.milliseconds(0, 30 * 86_400_000),
-        "How long all members run a new release before the upgrade finishes by itself. From then on the old release "
-        "cannot be reinstalled without 'coord upgrade lower'. With 0 it waits for 'coord upgrade finish'.",
+        "How long all members must run a new release before the upgrade is finished automatically. After that, the old "
+        "release cannot be reinstalled without 'coord upgrade lower'. With 0, the upgrade is finished only by 'coord "
+        "upgrade finish'.",
     )  # fmt: skip
     cert_file: str = optional_path(
         "Security", "FILE",
-        "Certificate for clients, in PEM format, with its chain. Where --listen-client-urls says https://, clients "
-        f"need TLS; where it says http://, they may use it. {_RELOADED}",
+        "Server certificate that the node presents to clients, in PEM format, with its chain. At the https:// URLs of "
+        f"--listen-client-urls, clients must use TLS; at http:// URLs, TLS is optional. {_RELOADED}",
     )  # fmt: skip
-    key_file: str = optional_path("Security", "FILE", "Key of that certificate, without a password.")
+    key_file: str = optional_path("Security", "FILE", "Private key for --cert-file, without a password.")
     trusted_ca_file: str = optional_path(
         "Security", "FILE",
-        "CAs that may sign client certificates. At https:// URLs, each client then needs one. "
+        "CAs that may sign client certificates. At https:// URLs, each client must then present a certificate. "
         f"{_RELOADED}",
     )  # fmt: skip
     client_cert_auth: bool = switch(
@@ -250,25 +254,30 @@ class ServeConfig:
     )
     client_crl_file: str = optional_path(
         "Security", "FILE",
-        f"Revocation list (CRL) for client certificates. An expired list refuses all of them. {_RELOADED}",
+        "Revocation list (CRL) for client certificates. If the list has expired, all client certificates are refused. "
+        f"{_RELOADED}",
     )  # fmt: skip
     peer_cert_file: str = optional_path(
         "Security", "FILE",
-        "Certificate of this member, for links with others. It needs the hosts of this member's peer URLs, and both "
-        f"key usages, server and client. {_RELOADED}",
+        "Certificate of this member for connections with other members. It must be valid for the hosts of this "
+        f"member's peer URLs, and for both server and client authentication. {_RELOADED}",
     )  # fmt: skip
-    peer_key_file: str = optional_path("Security", "FILE", "Key of that certificate, without a password.")
+    peer_key_file: str = optional_path("Security", "FILE", "Private key for --peer-cert-file, without a password.")
     peer_client_cert_file: str = optional_path(
         "Security", "FILE",
-        "Certificate with which this member dials others, if --peer-cert-file is for servers only. It needs the same "
-        f"hosts. {_RELOADED}",
+        "Certificate that this member presents when it connects to other members, if --peer-cert-file is valid only "
+        f"for server authentication. It must be valid for the same hosts. {_RELOADED}",
     )  # fmt: skip
-    peer_client_key_file: str = optional_path("Security", "FILE", "Key of that certificate, without a password.")
+    peer_client_key_file: str = optional_path(
+        "Security", "FILE", "Private key for --peer-client-cert-file, without a password."
+    )
     peer_trusted_ca_file: str = optional_path(
         "Security", "FILE", f"CA that signs the certificates of members. {_RELOADED}"
     )
     peer_client_cert_auth: bool = switch(
-        "Security", "For files written for etcd. Members always need a certificate here.", default="true"
+        "Security",
+        "Accepted for compatibility with etcd. With peer TLS, members must always present a certificate.",
+        default="true",
     )
     peer_cert_allowed_cn: tuple[str, ...] = optional_list(
         "Security", "NAMES", parse.names,
@@ -281,45 +290,47 @@ class ServeConfig:
     peer_crl_file: str = optional_path("Security", "FILE", "Revocation list (CRL) for peer certificates.")
     ca_key_file: str = optional_path(
         "Security", "FILE",
-        "The key of the CA in --peer-trusted-ca-file. The node signs and renews its own certificate with it, and gives "
-        "it to hosts that have a token of 'coord invite'.",
+        "Private key of the CA in --peer-trusted-ca-file. The node uses it to sign and renew its own certificate, and "
+        "passes the key to hosts that join with a token from 'coord invite'.",
     )  # fmt: skip
     client_cert_optional: bool = switch(
         "Security",
-        "While authentication is enabled, clients need no certificate despite --trusted-ca-file. They log in with a "
-        "password.",
+        "While authentication is enabled, let clients connect without a certificate even though --trusted-ca-file is "
+        "set. Such clients log in with a password.",
     )  # fmt: skip
     auto_tls: bool = switch(
         "Security",
-        "Without --cert-file, the node makes its own certificate for clients. They can trust the CA "
-        "certificates/ca.crt in its data directory.",
+        "If --cert-file is not set, generate a certificate for client connections. Clients can verify it with the CA "
+        "file certificates/ca.crt in the node's data directory.",
     )  # fmt: skip
     peer_auto_tls: bool = switch(
         "Security",
-        "Without --peer-cert-file, the same between members. They do not check each other's certificates, so whoever "
-        "reaches the port can impersonate a member.",
+        "If --peer-cert-file is not set, generate a certificate for connections between members. Members then do not "
+        "verify each other's certificates, so anyone who can reach the port can impersonate a member.",
     )  # fmt: skip
     self_signed_cert_validity_years: int = option(
         "Security", "YEARS", "1", parse.integer(1, 100),
-        "How long such a certificate is valid. The node renews it 30 days before its expiry.",
+        "How many years a certificate generated by --auto-tls or --peer-auto-tls is valid. The node renews it 30 days "
+        "before its expiry.",
     )  # fmt: skip
     tls_min_version: str = option(
         "Security", "VERSION", "TLS1.2", parse.choice("tls1.2", "tls1.3"), "Oldest TLS version that is accepted."
     )
     cipher_suites: tuple[str, ...] = optional_list(
         "Security", "NAMES", parse.cipher_suites,
-        "Accept only these suites of TLS 1.2, such as TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384. Only those with ECDHE and "
-        "AES-GCM or ChaCha20 are ever accepted, whatever the list has.",
+        "Accept only these TLS 1.2 cipher suites, such as TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384. Only those with ECDHE "
+        "and AES-GCM or ChaCha20 are ever accepted, even if the list contains others.",
     )  # fmt: skip
     peer_tls: str = option(
         "Security", "MODE", "require", parse.choice("accept", "prefer", "require"),
-        "For moving a running cluster to TLS or back. accept: accept both kinds of link, dial without TLS. prefer: "
-        "accept both, dial with TLS first. require: only TLS.",
+        "How members use TLS with each other, for switching a running cluster to TLS or back. accept: accept "
+        "connections with and without TLS, and connect without it. prefer: accept both, and try TLS first. require: "
+        "use only TLS.",
     )  # fmt: skip
     insecure: bool = switch(
         "Security",
-        "Listen without TLS on addresses that other machines reach. Whoever reaches the port can read and write "
-        "everything.",
+        "Allow listening without TLS on addresses that other machines can reach. Anyone who can reach the port can "
+        "read and write everything.",
     )  # fmt: skip
     auth_token_ttl_ms: int = option(
         "Security", "DURATION", _seconds(TOKEN_TTL_S_DEFAULT), parse.token_ttl,
@@ -327,23 +338,25 @@ class ServeConfig:
     )  # fmt: skip
     audit: bool = switch(
         "Security",
-        "Log each change that a client makes or is refused, with its user, address and keys. Values are left out.",
+        "Log each change that a client makes, and each one that is refused, with the user, address and keys. Values "
+        "are left out.",
     )  # fmt: skip
     audit_strict: bool = switch(
         "Security",
-        "Refuse writes at this node while its log cannot be written. Without it, lost lines are only counted.",
+        "Refuse writes at this node while its audit log cannot be written. Without this flag, writes continue, and "
+        "lost log lines are only counted.",
     )  # fmt: skip
     record_authors: bool = switch(
         "Security",
-        "Record the user, program and address behind each write that this node takes, in at most 16 MiB of its data "
+        "Record the user, program and address behind each write that this node receives, in at most 16 MiB of its data "
         "directory. 'coord history' and 'coord explain' show them to whoever may read the key.",
         default="true",
     )  # fmt: skip
     host_whitelist: tuple[str, ...] = optional_list(
         "Security", "HOSTS", parse_hosts,
-        "More names that a request may have in its Host header. IP addresses, localhost, and the names in the "
-        "advertised URLs and in the node's certificate are always allowed. * allows any name, and with it DNS "
-        "rebinding.",
+        "Additional host names to accept in the Host header of requests. IP addresses, localhost, and the names in the "
+        "advertised URLs and in the node's certificate are always allowed. * allows any name, which exposes the node "
+        "to DNS rebinding attacks.",
     )  # fmt: skip
     cors: tuple[str, ...] = optional_list(
         "Security", "ORIGINS", parse_origins,
@@ -351,18 +364,19 @@ class ServeConfig:
     )  # fmt: skip
     ui: str = option(
         "Security", "MODE", "on", parse.choice("on", "read-only", "off"),
-        "The web page at /ui of the client URLs. on: it may do what its user may. read-only: the node refuses its "
-        "writes. off: there is no page.",
+        "Mode of the web page at /ui on the client URLs. on: the page has all the permissions of its user. read-only: "
+        "the node refuses writes from the page. off: the page is not served.",
     )  # fmt: skip
     log_level: str = option(
         "Logging", "LEVEL", "info", parse.choice("debug", "info", "warn", "error"), "Lowest level that is logged."
     )
     log_format: str = option(
         "Logging", "FORMAT", "auto", parse.choice("auto", "json", "console"),
-        "json: one object a line. console: text for people. auto: console on a terminal, else json.",
+        "Format of the log. json: one JSON object per line. console: human-readable text. auto: console on a terminal, "
+        "otherwise json.",
     )  # fmt: skip
     etcd_metrics: bool = switch(
-        "Logging", "Also export the metrics that etcd has under etcd's names, so that its alerts and dashboards work."
+        "Logging", "Also export metrics under etcd's names, so that etcd's alerts and dashboards work."
     )
     sources: Mapping[str, str] = field(factory=dict, eq=False)
     """Maps the name of each option that was set to where it came from, such as `flag`, `environment` or `file`."""
@@ -430,16 +444,22 @@ def check(config: ServeConfig) -> Iterator[tuple[str, str]]:
     if config.election_timeout_ms < least_ms:
         yield (
             "election-timeout",
-            f"allowed is {least_ms}ms or more: {HEARTBEATS_PER_ELECTION_TIMEOUT} times --heartbeat-interval",
+            f"it must be at least {least_ms}ms, which is {HEARTBEATS_PER_ELECTION_TIMEOUT} times --heartbeat-interval",
         )
     if config.archive_dir and Path(config.archive_dir).absolute().is_relative_to(Path(config.data_dir).absolute()):
-        yield "archive-dir", f"allowed are directories outside --data-dir {config.data_dir}, which a restore replaces"
+        yield (
+            "archive-dir",
+            f"it must be outside --data-dir {config.data_dir}, because a restore replaces that directory",
+        )
     if config.backup_dir and Path(config.backup_dir).absolute().is_relative_to(Path(config.data_dir).absolute()):
-        yield "backup-dir", f"allowed are directories outside --data-dir {config.data_dir}, best on another disk"
+        yield "backup-dir", f"it must be outside --data-dir {config.data_dir}, preferably on another disk"
     if config.members_file and Path(config.members_file).absolute().is_relative_to(Path(config.data_dir).absolute()):
-        yield "members-file", f"allowed are files outside --data-dir {config.data_dir}, which a restore replaces"
+        yield (
+            "members-file",
+            f"it must be outside --data-dir {config.data_dir}, because a restore replaces that directory",
+        )
     if config.audit and config.log_level not in ("debug", "info"):
-        yield "audit", "it needs --log-level info or debug, because its lines have the level info"
+        yield "audit", "it needs --log-level info or debug, because audit lines are logged at the level info"
     if config.audit_strict and not config.audit:
         yield "audit-strict", "it needs --audit"
     yield from _check_tls(config)
@@ -456,7 +476,7 @@ def _check_listening(config: ServeConfig) -> Iterator[tuple[str, str]]:
         for url in urls:
             is_safe = config.is_peer_tls_required if name == "listen-peer-urls" else url.is_tls
             if not url.is_bindable:
-                yield name, f"allowed are IP addresses and localhost, not the name {url.host}"
+                yield name, f"the host to listen on must be an IP address or localhost, not the name {url.host}"
             elif not url.is_loopback and not is_safe and not config.insecure:
                 yield (
                     name,
@@ -465,13 +485,19 @@ def _check_listening(config: ServeConfig) -> Iterator[tuple[str, str]]:
                 )
     for url in config.listen_peer_urls:
         if url.port and url.plain in (other.plain for other in config.listen_client_urls):
-            yield "listen-peer-urls", f"allowed are addresses other than those for clients, not {url}"
+            yield "listen-peer-urls", f"{url} is already used by --listen-client-urls: choose another address or port"
     taken = {url.plain for url in (*config.listen_client_urls, *config.listen_peer_urls) if url.port}
     for url in config.listen_metrics_urls:
         if not url.is_bindable:
-            yield "listen-metrics-urls", f"allowed are IP addresses and localhost, not the name {url.host}"
+            yield (
+                "listen-metrics-urls",
+                f"the host to listen on must be an IP address or localhost, not the name {url.host}",
+            )
         elif url.plain in taken:
-            yield "listen-metrics-urls", f"allowed are addresses other than those for clients and members, not {url}"
+            yield (
+                "listen-metrics-urls",
+                f"{url} is already used for clients or members: choose another address or port",
+            )
 
 
 def _check_advertised(config: ServeConfig) -> Iterator[tuple[str, str]]:
@@ -481,28 +507,32 @@ def _check_advertised(config: ServeConfig) -> Iterator[tuple[str, str]]:
     ):
         for url in urls:
             if url.is_unspecified:
-                yield name, f"nobody can connect to {url}: allowed are addresses that reach this machine"
+                yield (
+                    name,
+                    f"{url} is a wildcard address, which others cannot connect to: advertise an address at which this "
+                    "machine can be reached",
+                )
 
 
 def _check_cluster(config: ServeConfig) -> Iterator[tuple[str, str]]:
     members = dict(config.initial_cluster)
     if config.name not in members:
-        yield "initial-cluster", f"it has to name this member, --name {config.name}"
+        yield "initial-cluster", f"it must include this member, --name {config.name}"
     elif set(members[config.name]) != set(config.initial_advertise_peer_urls):
         advertised = ",".join(str(url) for url in config.initial_advertise_peer_urls)
         yield (
             "initial-cluster",
-            f"its URLs of {config.name} have to be those of --initial-advertise-peer-urls: {advertised}",
+            f"the URLs that it lists for {config.name} must match --initial-advertise-peer-urls: {advertised}",
         )
     urls = [url for _, member_urls in config.initial_cluster for url in member_urls]
     if len(urls) != len(set(urls)):
-        yield "initial-cluster", "each peer URL belongs to one member"
+        yield "initial-cluster", "it lists a peer URL more than once, but each URL must belong to exactly one member"
     if (
         config.initial_cluster_state == "existing"
         and len(members) < 2
         and not (config.is_restart or config.members_file)
     ):
-        yield "initial-cluster-state", "existing needs --initial-cluster with the other members"
+        yield "initial-cluster-state", "to join an existing cluster, --initial-cluster must also list the other members"
 
 
 def _check_tls(config: ServeConfig) -> Iterator[tuple[str, str]]:
@@ -513,24 +543,27 @@ def _check_tls(config: ServeConfig) -> Iterator[tuple[str, str]]:
         ("listen-metrics-urls", config.listen_metrics_urls),
     ):
         if any(url.is_tls for url in urls) and not has_certificate:
-            yield name, "https:// needs --cert-file and --key-file, which `coord cert` makes, or --auto-tls"
+            yield name, "https:// needs --cert-file and --key-file, which `coord cert` can create, or --auto-tls"
     if bool(config.cert_file) != bool(config.key_file):
         yield "cert-file", "a certificate needs its key: give both --cert-file and --key-file"
     files = (config.peer_cert_file, config.peer_key_file, config.peer_trusted_ca_file)
     if any(files[:2] if config.ca_key_file else files) and not all(files):
         yield (
             "peer-cert-file",
-            "TLS between members needs all of --peer-cert-file, --peer-key-file and --peer-trusted-ca-file; "
-            "`coord cert` makes them",
+            "TLS between members needs all of --peer-cert-file, --peer-key-file and --peer-trusted-ca-file; `coord "
+            "cert` can create them",
         )
     second = (config.peer_client_cert_file, config.peer_client_key_file)
     if any(second) and not (all(second) and config.peer_cert_file):
-        yield "peer-client-cert-file", "it goes together with --peer-client-key-file and --peer-cert-file"
+        yield (
+            "peer-client-cert-file",
+            "--peer-client-cert-file and --peer-client-key-file must be set together, and need --peer-cert-file",
+        )
     if not any(files) and not config.peer_auto_tls and any(url.is_tls for url in config.listen_peer_urls):
         yield (
             "listen-peer-urls",
-            "https:// needs --peer-cert-file, --peer-key-file and --peer-trusted-ca-file, which `coord cert` makes, or "
-            "--peer-auto-tls",
+            "https:// needs --peer-cert-file, --peer-key-file and --peer-trusted-ca-file, which `coord cert` can "
+            "create, or --peer-auto-tls",
         )
     yield from _check_ca_files(config)
 

@@ -37,6 +37,7 @@ def read_members(path: Path) -> dict[str, MemberUrls]:
         raise ValueError(f"{path}: {error.strerror}") from None
     except (ValueError, TypeError, KeyError, AttributeError, RecursionError):
         raise ValueError(
-            f"{path} is no list of members: check the path, or copy it from another member. Move it aside only if this "
-            "node still has its data, because an empty node without this file founds a cluster of its own"
+            f"{path} is not a valid members file: check the path, or copy it from another member. Move it aside only "
+            "if this node still has its data, because a node with neither data nor this file creates a new, separate "
+            "cluster"
         ) from None

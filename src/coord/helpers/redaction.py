@@ -24,9 +24,9 @@ _PROFILE: Final = (
     r"|(?:IyBBIHByb2ZpbGU|ZW5kcG9pbnRz)[A-Za-z0-9+/=\s\\]*"
 )
 _REFUSALS: Final = {
-    _PROFILE: "the text of a profile: save it in a file, and name that file with --profile or COORD_PROFILE",
-    _KEY: "the text of a key or certificate: save it in a file in PEM format, and name that file",
-    _TOKEN: "a join token: only 'coord join' takes one, as its argument",
+    _PROFILE: "the contents of a profile: save them in a file, and pass its path with --profile or COORD_PROFILE",
+    _KEY: "the contents of a key or certificate: save them in a PEM file, and pass the path of that file instead",
+    _TOKEN: "a join token: pass such a token only to 'coord join', as its argument",
 }
 _SECRETS: Final = "|".join(
     (
@@ -81,4 +81,4 @@ def refuse_secret(place: str, text: str) -> None:
     """
     for shape, what in _REFUSALS.items():
         if re.search(shape, text):
-            raise ValueError(f"{place} has {what}")
+            raise ValueError(f"{place} contains {what}")

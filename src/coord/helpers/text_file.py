@@ -39,9 +39,11 @@ def decode_text(data: bytes) -> str:
         text = data.decode(encoding)
     except UnicodeDecodeError as error:
         line = data.count(b"\n", 0, error.start) + 1
-        raise ValueError(f"line {line} is not UTF-8; save the file in that encoding") from None
+        raise ValueError(f"line {line} is not valid UTF-8; save the file as UTF-8") from None
     if "\0" in text:
-        raise ValueError("it has zero bytes, as UTF-16 without a byte order mark has; save the file as UTF-8")
+        raise ValueError(
+            "the file contains NUL bytes, so it may be UTF-16 without a byte order mark; save the file as UTF-8"
+        )
     # Old editors end lines with a bare carriage return, which TOML does not accept.
     return text.replace("\r\n", "\n").replace("\r", "\n")
 
@@ -55,8 +57,12 @@ def parse_toml(text: str) -> dict[str, Any]:
             with suppress(RecursionError):
                 return tomllib.loads(text)
         except ValueError as error:
-            raise ValueError(f"it is no TOML: {error}{typography_hint(text) or _repetition_hint(text)}") from None
-    raise ValueError("it is nested too deeply, in too many lists, tables or dotted names: give each setting a line")
+            raise ValueError(
+                f"the file is not valid TOML: {error}{typography_hint(text) or _repetition_hint(text)}"
+            ) from None
+    raise ValueError(
+        "the file has too many nested lists, tables or dotted names: put each setting on a line of its own"
+    )
 
 
 def _repetition_hint(text: str) -> str:
@@ -77,5 +83,8 @@ def typography_hint(text: str) -> str:
         settings = line.partition("#")[0]
         for character, plain in _TYPOGRAPHIC.items():
             if character in settings:
-                return f"; line {number} has {character!a} from a page or a word processor: type {plain} instead"
+                return (
+                    f"; line {number} contains the character {character!a}, probably pasted from a web page or a word "
+                    f"processor: type {plain} instead"
+                )
     return ""

@@ -35,10 +35,12 @@ def how_to_choose(path: Path, own: Iterable[Path], other: Path) -> list[str]:
     """
     kept = str(_free_place(path, "replaced"))
     return [
-        f"{path} holds data of coord, and in {other.relative_to(path)}/ other data. It is unclear which is meant.",
-        "If you have restored a backup there, move coord's data away, on each member, and start again:",
+        f"{path} contains coord's data, and a second set of data in {other.relative_to(path)}/. The node cannot tell "
+        "which one to use.",
+        "If you have restored a backup into this directory, move coord's previous data away on each member, and start "
+        "again:",
         f"  {shlex.join(('mkdir', kept))} && {shlex.join(('mv', *map(str, own), kept))}",
-        "To go on with coord's data instead, as after a copy of this directory, move the other away:",
+        "To keep using coord's data instead, for example after this directory was copied, move the second set away:",
         f"  {shlex.join(('mv', str(other), str(_free_place(path, 'member'))))}",
     ]
 
@@ -69,15 +71,17 @@ def how_to_move(config: ServeConfig) -> list[str]:
         f"--initial-cluster-token={config.initial_cluster_token}",
     ]
     return [
-        f"{path} holds the data of etcd. coord has another format, and has changed nothing there.",
-        "To move the data, stop the programs that write, and then all members of etcd. Its file is whole only after a "
-        "clean stop: after a crash, start and stop etcd once more.",
+        f"{path} contains etcd's data, which must be migrated because coord uses a different format. Nothing was "
+        "changed.",
+        "To migrate the data, stop the programs that write, and then all etcd members. etcd's database file is "
+        "complete only after a clean stop: after a crash, start and stop etcd once more.",
         "Move files of your own, such as certificates or backups, out of that directory.",
-        "Keep coord from being started meanwhile, and run on one member, best the last leader:",
+        "Make sure that coord is not started in the meantime, and run these commands on one member, preferably the "
+        "last leader:",
         f"  {move}",
         f"  {shlex.join(restore)}",
-        "--initial-cluster must name all members, in this command and in the settings of each. Start this member. When "
-        "it is ready, run only the first command on the others, and start them.",
+        "--initial-cluster must list all members, both in this command and in each member's settings. Start this "
+        "member. When it is ready, run only the first command on the other members, and start them.",
     ]
 
 

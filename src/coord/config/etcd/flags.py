@@ -83,24 +83,24 @@ DURATIONS: Final = ("corrupt-check-time", "watch-progress-notify-interval")
 """The duration flags for which a bare number in etcd's YAML file means nanoseconds."""
 
 TRANSLATED: Final = {
-    "config-file": "etcd's YAML file. Other flags and variables of etcd are then ignored, as by etcd",
-    "listen-client-http-urls": "more URLs for --listen-client-urls: each URL serves gRPC and HTTP",
-    "force-new-cluster": "'coord recover' before the start, which here drops the other members. If the flag stays, it "
-    "counts only once",
+    "config-file": "reads etcd's YAML file. As in etcd, other etcd flags and environment variables are then ignored",
+    "listen-client-http-urls": "added to --listen-client-urls, because each client URL serves both gRPC and HTTP",
+    "force-new-cluster": "does what 'coord recover' does before the node starts, and drops the other members. If the "
+    "flag is left in place, it takes effect only once",
     "debug": "--log-level=debug",
-    "auth-token": "the `ttl` of `jwt` is --auth-token-ttl. Tokens are always coord's own, and valid at every member, "
-    "so `jwt` without `priv-key` is refused",
+    "auth-token": "the `ttl` option of `jwt` sets --auth-token-ttl. coord always issues its own tokens, which are "
+    "valid on every member, so `jwt` without `priv-key` is refused",
 }
 """etcd's flags that `coord serve` supports in another form, each with a description of its equivalent."""
 
 _WITHOUT_EFFECT: Final = {
-    "coord manages its log and its store itself, in --data-dir, and always syncs": (
+    "coord manages its log and its store itself, in --data-dir, and always syncs writes to disk": (
         "wal-dir max-wals max-snapshots snapshot-catchup-entries snapshot-catch-up-entries backend-batch-interval "
         "backend-batch-limit backend-bbolt-freelist-type bootstrap-defrag-threshold-megabytes compaction-batch-limit "
         "compaction-sleep-interval memory-mlock txn-mode-write-with-shared-buffer stop-grpc-service-on-defrag "
         "unsafe-no-fsync"
     ),
-    "coord always has these safeguards": (
+    "these safeguards are always enabled in coord": (
         "pre-vote strict-reconfig-check initial-corrupt-check compact-hash-check-enabled compact-hash-check-time "
         "enable-lease-checkpoint enable-lease-checkpoint-persist"
     ),
@@ -109,11 +109,11 @@ _WITHOUT_EFFECT: Final = {
         "grpc-keepalive-interval grpc-keepalive-timeout raft-read-timeout raft-write-timeout socket-reuse-port "
         "socket-reuse-address bcrypt-cost downgrade-check-time next-cluster-version-compatible"
     ),
-    "JSON is always served, under the same rules as gRPC, and needs no certificate of its own": (
+    "the JSON gateway is always enabled, follows the same rules as gRPC, and needs no certificate of its own": (
         "enable-grpc-gateway client-cert-file client-key-file"
     ),
     "TLS 1.3 is always offered": "tls-max-version",
-    "a member's certificate must name the host of its peer URL, whatever address it calls from": (
+    "a member's certificate must be valid for the host of its peer URL, whatever address it connects from": (
         "peer-skip-client-san-verification"
     ),
     "the log goes to standard error": (
@@ -128,7 +128,7 @@ _WITHOUT_EFFECT: Final = {
         "enable-v2 enable-v2v3 v2-deprecation proxy-failure-wait proxy-refresh-interval proxy-dial-timeout "
         "proxy-write-timeout proxy-read-timeout"
     ),
-    "they only adjust a discovery, which is refused": (
+    "these flags only configure cluster discovery, which coord does not support": (
         "discovery-fallback discovery-proxy discovery-srv-name discovery-dial-timeout discovery-request-timeout "
         "discovery-keepalive-time discovery-keepalive-timeout discovery-insecure-transport "
         "discovery-insecure-skip-tls-verify discovery-cert discovery-key discovery-cacert discovery-user "
@@ -156,16 +156,17 @@ class Refusal:
 
 
 _NO_DISCOVERY: Final = Refusal(
-    "coord has no discovery, and this node would found a cluster of its own: name all members in --initial-cluster"
+    "coord does not support discovery, so this node would create a separate cluster: list all members in "
+    "--initial-cluster"
 )
 REFUSED: Final = {
     "proxy": Refusal(
-        "coord is no proxy, and this node would keep data of its own: give clients the URLs of the members",
+        "coord has no proxy mode, so this node would store data of its own: give clients the URLs of the members",
         ("off", "false"),
     ),
     "allowed-cn": Refusal(
-        "coord does not check the common names of clients, and would let in all that the CA has signed: use "
-        "allowed-hostname in client-transport-security, or users and roles"
+        "coord does not check the common names in client certificates, so it would accept every certificate that the "
+        "CA has signed: use allowed-hostname in client-transport-security, or users and roles"
     ),
     **dict.fromkeys(("discovery", "discovery-srv", "discovery-token", "discovery-endpoints"), _NO_DISCOVERY),
 }

@@ -38,7 +38,7 @@ class Given:
         """Add a setting. As in etcd, the last value wins if a setting is given several times."""
         name = written.removeprefix(EXPERIMENTAL)
         if name in self.settings and self.settings[name].text != setting.text:
-            self.ignored.append(f"--{name} is set several times, and only its last value counts")
+            self.ignored.append(f"--{name} is set several times, and only its last value is used")
         self.settings[name] = setting
         self.written[name] = written
 
@@ -56,7 +56,7 @@ def parse_flags(arguments: Sequence[str]) -> Given:
         name = written.removeprefix(EXPERIMENTAL)
         if name not in NAMES and name not in OWN_OPTIONS and name not in _QUERIES:
             close = difflib.get_close_matches(name, sorted(NAMES), 1)
-            raise ConfigError(f"--{written} is no flag of etcd" + (f"; is --{close[0]} meant?" if close else ""))
+            raise ConfigError(f"--{written} is not an etcd flag" + (f"; did you mean --{close[0]}?" if close else ""))
         value = text if has_value else "true" if name in _SWITCHES else next(words, None)
         if value is None:
             raise ConfigError(f"--{written} needs a value")
@@ -66,8 +66,8 @@ def parse_flags(arguments: Sequence[str]) -> Given:
 
 def _why_no_flag(word: str) -> str:
     if word in ("gateway", "grpc-proxy"):
-        return f"coord has no {word}: give clients the URLs of the members, or put a TCP balancer in front"
-    return f'"{word}" is no flag; a flag that is on or off takes its value after an equals sign, as in --auto-tls=false'
+        return f"coord has no {word}: give clients the URLs of the members, or put a TCP load balancer in front of them"
+    return f'"{word}" is not a flag; to give a boolean flag a value, use an equals sign, as in --auto-tls=false'
 
 
 def gather(flags: Given, environ: Mapping[str, str], read_file: Callable[[str], str]) -> Given:
@@ -82,7 +82,9 @@ def gather(flags: Given, environ: Mapping[str, str], read_file: Callable[[str], 
         given = _from_file(path, read_file)
         given.unread_variables = list(variables)
         if names := [f"--{name}" for name in flags.settings if name in NAMES and name != "config-file"]:
-            given.ignored.append(f"as in etcd, these flags do not count beside --config-file: {' '.join(names)}")
+            given.ignored.append(
+                f"as in etcd, these flags are ignored because --config-file is given: {' '.join(names)}"
+            )
         given.settings |= {name: setting for name, setting in flags.settings.items() if name in OWN_OPTIONS}
         return given
     for variable, text in variables.items():
@@ -91,7 +93,9 @@ def gather(flags: Given, environ: Mapping[str, str], read_file: Callable[[str], 
         if name not in NAMES or not variable.isupper():
             flags.unrecognized.append(variable)
         elif (flag := flags.settings.get(name)) is not None and flag.kind == "flag" and flag.text != text:
-            raise ConfigError(f"{variable} and --{flags.written[name]} differ: as in etcd, set only one of them")
+            raise ConfigError(
+                f"{variable} and --{flags.written[name]} have different values: as in etcd, set only one of them"
+            )
         else:
             flags.add(written, Setting(text, "environment", f"from {variable}"))
     return flags
@@ -103,7 +107,7 @@ def _from_file(path: str, read_file: Callable[[str], str]) -> Given:
     except (OSError, ValueError) as error:
         raise ConfigError(f'--config-file is "{path}"; it cannot be read: {error}') from None
     # Unlike `coord serve`, do not advise passing --data-dir here: etcd's flags are ignored when a config file is given.
-    if not items and (problems := empty_file_problems(path, "default.etcd", "write data-dir into it")):
+    if not items and (problems := empty_file_problems(path, "default.etcd", "set data-dir in it")):
         raise ConfigError(*problems)
     given = Given()
     for key, written, text in items:

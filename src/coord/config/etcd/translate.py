@@ -84,7 +84,10 @@ def _limit_requests(settings: Settings) -> list[str]:
         given = settings["max-request-bytes"]
         if (int(given.text) if given.text.isdigit() else size_bytes(given.text)) > MAX_REQUEST_BYTES_MAX:
             settings["max-request-bytes"] = evolve(given, text=str(MAX_REQUEST_BYTES_MAX))
-            return [f"--max-request-bytes is {given.text}, but coord refuses requests above {MAX_REQUEST_BYTES_MAX}"]
+            return [
+                f"--max-request-bytes is {given.text}, but coord supports at most {MAX_REQUEST_BYTES_MAX} bytes, and "
+                "refuses larger requests"
+            ]
     return []
 
 
@@ -106,7 +109,7 @@ def _converted(given: Given) -> Settings:
         try:
             text = SAME.get(name, boolean if name in SWITCHES else str)(text)
         except ValueError as error:
-            problems.append(f"--{name} is {setting}; allowed is {error}")
+            problems.append(f"--{name} is {setting}; expected {error}")
             continue
         if name in REFUSED and text.lower() not in REFUSED[name].harmless:
             problems.append(f"--{name} ({setting.place}) is refused: {REFUSED[name].why}")
@@ -131,8 +134,8 @@ def _translate_others(settings: Settings) -> None:
         options = dict(item.partition("=")[::2] for item in items)
         if kind != "simple" and (kind != "jwt" or "priv-key" not in options):
             raise ConfigError(
-                f"--auth-token ({token.place}) is refused: coord takes only tokens that it gave out itself, so allowed "
-                "are simple, and jwt with priv-key"
+                f"--auth-token ({token.place}) is refused: coord accepts only tokens that it issued itself, so the "
+                "value must be simple, or jwt with priv-key"
             )
         if "ttl" in options:
             settings["auth-token-ttl"] = evolve(token, text=options["ttl"])

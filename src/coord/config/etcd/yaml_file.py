@@ -26,7 +26,7 @@ _RENAMED: Final = {
 _EXPONENTIAL: Final = re.compile(r"[0-9]\.?[0-9]{0,18}[eE]\+?[0-9]{1,2}")
 """Matches a number in exponent notation, such as `8.589934592e+09`, which is how Helm renders large integers."""
 _ANY_TEXT: Final = ("name", "initial-cluster-token")
-_WANTED: Final = "YAML is wanted, with lines such as name: n1. `coord serve` reads TOML"
+_WANTED: Final = "expected YAML, with lines such as name: n1. For a TOML file, use `coord serve`"
 
 
 def read_yaml(text: str) -> list[tuple[str, str, str]]:
@@ -48,9 +48,9 @@ def read_yaml(text: str) -> list[tuple[str, str, str]]:
         problem = re.sub(r"(alias|handle) .*", rf"\1 {HIDDEN}", str(error.problem))
         raise ValueError(f"line {line}: {problem}; {_WANTED}") from None
     except (yaml.YAMLError, RecursionError):
-        raise ValueError(f"it has control characters, or is nested too deeply; {_WANTED}") from None
+        raise ValueError(f"the file contains control characters, or is nested too deeply; {_WANTED}") from None
     if len(documents) > 1:
-        raise ValueError("it has several documents: take out the line --- between the settings")
+        raise ValueError("the file contains several YAML documents: remove the --- line between the settings")
     return [item for document in documents for item in _settings(document)]
 
 
@@ -70,10 +70,12 @@ def _settings(document: Any) -> Iterator[tuple[str, str, str]]:
 def _items(node: Any, what: str, *, may_merge: bool = True) -> Iterator[tuple[str, Any]]:
     """Yield the keys and values of a YAML mapping. Its own keys override those that it merges in with `<<`."""
     if node.id != "mapping" or any(key.id != "scalar" for key, _ in node.value):
-        raise ValueError(f"line {node.start_mark.line + 1}: {what} has no keys with values; {_WANTED}")
+        raise ValueError(f"line {node.start_mark.line + 1}: {what} is not a mapping of keys to values; {_WANTED}")
     merged = [value for key, value in node.value if key.value == "<<"]
     if len(merged) > may_merge:
-        raise ValueError(f"line {node.start_mark.line + 1}: {what} merges more than one mapping: write its keys out")
+        raise ValueError(
+            f"line {node.start_mark.line + 1}: {what} merges more than one mapping: list its keys explicitly"
+        )
     own = [(key.value.lower(), value) for key, value in node.value if key.value != "<<"]
     for other in merged:
         names = {name for name, _ in own}
@@ -84,7 +86,7 @@ def _items(node: Any, what: str, *, may_merge: bool = True) -> Iterator[tuple[st
 def _text(key: str, node: Any) -> str:
     parts = node.value if node.id == "sequence" else [node]
     if any(part.id != "scalar" for part in parts):
-        raise ValueError(f"line {node.start_mark.line + 1}: {key} takes a text, a number, true or false, or a list")
+        raise ValueError(f"line {node.start_mark.line + 1}: {key} must be a string, a number, true or false, or a list")
     text = ",".join(part.value.strip() for part in parts if not _is_null(part))
     if node.id == "scalar" and node.style is None and _EXPONENTIAL.fullmatch(text) and key not in _ANY_TEXT:
         text = str(int(Decimal(text)))
