@@ -205,7 +205,7 @@ def _steps(name: str, data: bytes) -> tuple[Message, Generator[None, None, None]
     try:
         value = orjson.loads(data)
     except orjson.JSONDecodeError as error:
-        raise DecodeError(f"this is not JSON: {error}") from None
+        raise DecodeError(f"the message is not valid JSON: {error}") from None
     values = _plan(name).new()
     return values, in_steps(name, _fill, name, values, value, 0)
 
@@ -216,7 +216,7 @@ def _fill(todo: Todo, name: str, values: Message, value: Any, depth: int) -> tup
     Return the number of fields read and the number of messages queued (see `request_limits.Fill`).
     """
     if type(value) is not dict:
-        raise DecodeError(f"a {name} is an object, not {_shown(value)}")
+        raise DecodeError(f"a {name} must be a JSON object, not {_shown(value)}")
     if depth > DEPTH_MAX:
         raise too_deep(name)
     places = _plan(name).places
@@ -231,10 +231,10 @@ def _fill(todo: Todo, name: str, values: Message, value: Any, depth: int) -> tup
         if field.is_oneof:
             if chosen:
                 # S42: refuse a request that sets two fields of one `oneof`, instead of silently ignoring one of them.
-                raise DecodeError(f"a {name} has {chosen} or {key}, not both")
+                raise DecodeError(f"a {name} may have either {chosen} or {key}, but not both")
             chosen = key
         if field.is_repeated and type(item) is not list:
-            raise DecodeError(f"{field.name} is an array, not {_shown(item)}")
+            raise DecodeError(f"{field.name} must be an array, not {_shown(item)}")
         items = item if field.is_repeated else (item,)
         if field.type in MESSAGES:
             check_counts(name, 0, len(items))
@@ -269,12 +269,12 @@ def _from_json(field: Field) -> Callable[[Any], Any]:
             return _bytes(field, item)
         if type(item) is (bool if kind == "bool" else str) and kind != "bytes":
             return item
-        raise DecodeError(f"{field.name} is {_EXPECTED[kind]}, not {_shown(item)}")
+        raise DecodeError(f"{field.name} must be {_EXPECTED[kind]}, not {_shown(item)}")
 
     return convert
 
 
-_EXPECTED: Final = {"bool": "true or false", "string": "text", "bytes": "base64 in quotes"}
+_EXPECTED: Final = {"bool": "true or false", "string": "a string", "bytes": "a base64 string"}
 
 
 def _number(field: Field, item: Any) -> int:
@@ -289,7 +289,7 @@ def _number(field: Field, item: Any) -> int:
                 return number
     except ValueError:
         pass
-    raise DecodeError(f"{field.name} is a whole number of type {field.type}, not {_shown(item)}")
+    raise DecodeError(f"{field.name} must be a whole number of type {field.type}, not {_shown(item)}")
 
 
 def _enum(field: Field, item: Any) -> int:
@@ -298,7 +298,7 @@ def _enum(field: Field, item: Any) -> int:
         return item
     if item in names:
         return names.index(item)
-    raise DecodeError(f"{field.name} is one of {', '.join(names)}, not {_shown(item)}")
+    raise DecodeError(f"{field.name} must be one of {', '.join(names)}, not {_shown(item)}")
 
 
 def _bytes(field: Field, item: str) -> bytes:
@@ -309,7 +309,7 @@ def _bytes(field: Field, item: str) -> bytes:
             raise ValueError(item)
         return urlsafe_b64decode(text + b"=" * (-len(text) % 4))
     except (ValueError, Base64Error):
-        raise DecodeError(f"{field.name} is base64, not {_shown(item)}") from None
+        raise DecodeError(f"{field.name} must be base64-encoded, not {_shown(item)}") from None
 
 
 # ---- writing

@@ -49,7 +49,7 @@ def _read_varint(data: bytes, place: int) -> tuple[int, int]:
             return value & _UINT64 - 1, place
         shift += 7
         if shift > 63:
-            raise DecodeError("a number is longer than ten bytes")
+            raise DecodeError("malformed protobuf: a varint is longer than ten bytes")
 
 
 def read(name: str, data: bytes) -> Message:
@@ -176,16 +176,16 @@ def _fill(todo: Todo, plan: _Plan, values: Message, data: bytes, place: int, end
                 for alternative in alternatives:
                     values[alternative] = None
     except IndexError:
-        raise DecodeError(f"a {plan.name} ends too early") from None
+        raise DecodeError(f"the protobuf message {plan.name} is truncated") from None
     except UnicodeDecodeError as error:
-        raise DecodeError(f"a text in a {plan.name} is not UTF-8: {error}") from None
+        raise DecodeError(f"a string in the protobuf message {plan.name} is not valid UTF-8: {error}") from None
     todo.appendleft((plan, values, data, place, end, depth))
     return FIELDS_AT_ONCE, queued
 
 
 def _fixed_bytes(name: str, tag: int) -> int:
     if tag & 7 not in _FIXED:
-        raise DecodeError(f"a {name} has a field of the unknown wire type {tag & 7}")
+        raise DecodeError(f"the protobuf message {name} has a field of the unknown wire type {tag & 7}")
     return _FIXED[tag & 7]
 
 
@@ -195,7 +195,9 @@ def _unpack(plan: _Plan, values: Message, tag: int, data: bytes) -> int:
     if tag & 7 != _BYTES or not field.is_repeated:
         # S42: refuse a known field with the wrong wire type. If it were skipped as unknown, a put could silently lose
         # its lease, or a range its end.
-        raise DecodeError(f"{field.name} of a {plan.name} has the wrong wire type {tag & 7}")
+        raise DecodeError(
+            f"the field {field.name} of the protobuf message {plan.name} has the wrong wire type {tag & 7}"
+        )
     at, _, convert, _, _ = plan.fields[_tag(field)]
     place = count = 0
     while place < len(data):
@@ -203,7 +205,9 @@ def _unpack(plan: _Plan, values: Message, tag: int, data: bytes) -> int:
         values[at].append(number if convert is None else convert(number))
         count += 1
         if count > FIELDS_AT_ONCE:
-            raise DecodeError(f"{field.name} of a {plan.name} has more than {FIELDS_AT_ONCE} numbers")
+            raise DecodeError(
+                f"the field {field.name} of the protobuf message {plan.name} has more than {FIELDS_AT_ONCE} numbers"
+            )
     return count
 
 

@@ -51,7 +51,10 @@ def check_counts(name: str, fields: int, messages: int) -> None:
 
 def too_deep(name: str) -> ApiError:
     """Return the error for a message nested deeper than `DEPTH_MAX`, which can only happen in nested transactions."""
-    return InvalidArgument(f"{errors.too_many_ops().text}: a {name} is below the last of {TXN_DEPTH_MAX} levels")
+    return InvalidArgument(
+        f"{errors.too_many_ops().text}: a {name} is nested too deeply; transactions can have at most {TXN_DEPTH_MAX} "
+        "levels"
+    )
 
 
 def _too_many(name: str, most: int, what: str) -> ApiError:

@@ -71,9 +71,15 @@ def backup_users(auth: StoredAuth) -> list[str]:
 def notes_for_etcd(auth: StoredAuth) -> Iterator[str]:
     """Yield notes for the operator about the ways in which users' access will differ after an export to etcd."""
     if names := backup_users(auth):
-        yield f"In etcd, the role {BACKUP} reads all keys, and a snapshot needs the role root: {named(names)}."
+        yield (
+            f"In etcd, the role {BACKUP} can read all keys but cannot take snapshots, for which etcd requires the role "
+            f"root. Affected users: {named(names)}."
+        )
     if names := [name for name, user in sorted(auth.users.items()) if user.old_generation]:
-        yield f"etcd keeps one password for a user, so the old one is left out: {named(names)}."
+        yield (
+            "etcd stores only one password per user, so old passwords that are still valid are not exported. Affected "
+            f"users: {named(names)}."
+        )
 
 
 def named(names: Sequence[str]) -> str:

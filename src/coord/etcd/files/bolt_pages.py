@@ -81,7 +81,9 @@ def read_meta(data: bytes) -> Meta | None:
     if magic != MAGIC or _CHECKSUM.unpack_from(data, HEAD_BYTES + _META.size)[0] != fnv(body):
         return None
     if version != VERSION:
-        raise DataDirError(f"it has version {version} of bbolt's format, but this release only knows {VERSION}")
+        raise DataDirError(
+            f"it has version {version} of bbolt's format, but this release only supports version {VERSION}"
+        )
     return Meta(page_size, root, freelist, end, transaction)
 
 

@@ -57,10 +57,10 @@ def open_bolt(file: BinaryIO, name: str) -> Bolt | None:
         if any(True for _ in _metas(read)):
             return Bolt(read, os.fstat(descriptor).st_size, name)
     except DataDirError as error:
-        raise DataDirError(f"{name} cannot be read: {error}; use a later one") from None
+        raise DataDirError(f"{name} cannot be read: {error}; use a later release of coord") from None
     for offset in (0, *PAGE_SIZES):
         if is_like_meta(read(offset, META_BYTES)):
-            raise DamageError(f"{name} is damaged or cut off in the page at byte {offset}; take the snapshot again")
+            raise DamageError(f"{name} is corrupt or truncated in the page at byte {offset}; take the snapshot again")
     return None
 
 
@@ -95,7 +95,7 @@ class Bolt:
         ends_at = self._meta.end * self._meta.page_size
         if self.size_bytes < ends_at:
             raise DamageError(
-                f"{self.name} is cut off: it ends at byte {self.size_bytes} of {ends_at}; take the snapshot again"
+                f"{self.name} is truncated: it ends at byte {self.size_bytes} of {ends_at}; take the snapshot again"
             )
 
     def check(self) -> None:
@@ -105,8 +105,8 @@ class Bolt:
         """
         if self.size_bytes % _UNIT_BYTES != _SHA_BYTES:
             raise DamageError(
-                f"{self.name} has no SHA-256 after its last page: it is cut off there, or was copied from a data "
-                "directory, which 'coord snapshot restore --skip-hash-check' takes too"
+                f"{self.name} has no SHA-256 checksum at its end: either it is truncated, or it was copied from an "
+                "etcd data directory. To restore such a copy, use 'coord snapshot restore --skip-hash-check'"
             )
         digest = hashlib.sha256()
         end = self.size_bytes - _SHA_BYTES
@@ -117,8 +117,8 @@ class Bolt:
                 for _ in self.pairs(bucket):
                     pass
             raise DamageError(
-                f"{self.name} is damaged: its SHA-256 at byte {end} does not match the {end} bytes before it, which "
-                "are well-formed: a value has changed; take the snapshot again"
+                f"{self.name} is damaged: its SHA-256 at byte {end} does not match the {end} bytes before it. The "
+                "file's structure is intact, so a stored value has been altered; take the snapshot again"
             )
 
     def short_hash(self) -> int:
@@ -167,17 +167,17 @@ class Bolt:
             for _, _, child in CHILD.iter_unpack(data[HEAD_BYTES : HEAD_BYTES + count * ENTRY_BYTES]):
                 yield from self._walk(child, flags, depth + 1)
         else:
-            self._fail(page, "it is no part of a tree")
+            self._fail(page, "it is not a valid branch or leaf page of the B+tree")
 
     def _page(self, page: int) -> bytes:
         size = self._meta.page_size
         self._visited += 1
         if not 1 < page < self._meta.end or self._visited > self._meta.end:
-            self._fail(page, "it cannot be part of a tree")
+            self._fail(page, "the page number is out of range, or the B+tree has a cycle")
         data = self.read(page * size, size)
         own, _, _, more = HEAD.unpack_from(data)
         if own != page or page + more >= self._meta.end or more * size > _PAGE_BYTES_MAX:
-            self._fail(page, f"it begins like page {own} with {more} more")
+            self._fail(page, f"its header is invalid (page number {own}, {more} overflow pages)")
         return data + self.read((page + 1) * size, more * size) if more else data
 
     def _rows(self, page: int, data: bytes, flags: int) -> list[Pair]:
@@ -186,7 +186,7 @@ class Bolt:
         at = HEAD_BYTES
         size = len(data)
         if at + count * ENTRY_BYTES > size:
-            self._fail(page, f"{count} rows do not fit")
+            self._fail(page, f"its header claims {count} rows, which do not fit into the page")
         end = 0
         for kind, place, key_bytes, value_bytes in ROW.iter_unpack(data[at : at + count * ENTRY_BYTES]):
             # Check that rows do not overlap. A crafted page whose rows all share the same bytes could otherwise exhaust

@@ -71,7 +71,9 @@ class EtcdView:
     def __attrs_post_init__(self) -> None:
         self._buckets = self.bolt.buckets()
         if b"key" not in self._buckets or b"meta" not in self._buckets:
-            raise DataDirError(f"{self.bolt.name} is a file of bbolt, but not of etcd: it has no keys")
+            raise DataDirError(
+                f"{self.bolt.name} is a bbolt database, but not an etcd snapshot: its bucket 'key' or 'meta' is missing"
+            )
 
     def pairs(self, name: str) -> Iterator[Pair]:
         """Yield the rows of coord's table `name`, as `View.pairs` does.
@@ -138,8 +140,14 @@ class EtcdView:
             for _, value in self._rows(b"lease"):
                 lease, ttl_s, _ = read("Lease", value)
                 if lease <= 0 or not 0 < ttl_s <= LEASE_TTL_S_MAX:
-                    remedy = "give its keys another lease in etcd, and only then revoke it, which deletes its keys"
-                    raise self._refusal(f"cannot have the lease {lease:x} with a TTL of {ttl_s} s: {remedy}")
+                    remedy = (
+                        "in etcd, attach its keys to another lease, only then revoke it (revoking deletes the keys "
+                        "that are still attached)"
+                    )
+                    raise self._refusal(
+                        f"cannot import the lease {lease:x} with a TTL of {ttl_s} s, because its id or TTL is out of "
+                        f"range: {remedy}"
+                    )
                 yield lease, ttl_s
 
     def auth(self) -> StoredAuth:
@@ -155,8 +163,8 @@ class EtcdView:
                 # but never accepts it for a login.
                 hashed = "" if options and options[0] else password.decode("ascii", "replace")
                 if hashed and not is_hash(hashed):
-                    remedy = "change it in etcd, with --bcrypt-cost=10"
-                    raise self._refusal(f"cannot check the password of user {self._name(name)!r}: {remedy}")
+                    remedy = "change the password while etcd runs with --bcrypt-cost=10"
+                    raise self._refusal(f"does not support the password hash of user {self._name(name)!r}: {remedy}")
                 auth.users[self._name(name)] = User(revision, hashed, tuple(sorted(roles)))
             for _, value in self._rows(b"authRoles"):
                 name, permissions = read("Role", value)
@@ -171,9 +179,9 @@ class EtcdView:
         text = name.decode("utf-8", "surrogateescape")
         if not 0 < len(name) <= USER_NAME_BYTES_MAX or not text.isprintable():
             shown = text[:USER_NAME_BYTES_MAX]
-            why = f"a name has at most {USER_NAME_BYTES_MAX} bytes, all printable"
-            remedy = "if it is in use, create it under another name before you delete it in etcd"
-            raise self._refusal(f"cannot have the user or role {shown!r}, as {why}: {remedy}")
+            why = f"a name must be 1 to {USER_NAME_BYTES_MAX} bytes of printable text"
+            remedy = "in etcd, recreate it under another name if it is in use, then delete it"
+            raise self._refusal(f"cannot import the user or role {shown!r}, because {why}: {remedy}")
         return text
 
     def _refusal(self, why: str) -> DataDirError:

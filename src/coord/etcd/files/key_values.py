@@ -30,10 +30,10 @@ _LEASE = 0x30
 def read_row_key(row: bytes) -> tuple[int, int, bool]:
     """Parse a key of etcd's `key` bucket into `(revision, sub-revision, is_delete)`. Raises `DecodeError`."""
     if len(row) < ROW_BYTES or row[ROW_BYTES:] not in (b"", _DELETE):
-        raise DecodeError(f"{row[:64]!r} is no revision")
+        raise DecodeError(f"{row[:64]!r} is not a valid revision key")
     revision, _, sub = _ROW.unpack_from(row)
     if revision >> 63 or sub >> 32:
-        raise DecodeError(f"{row!r} is no revision")
+        raise DecodeError(f"{row!r} is not a valid revision key")
     return revision, sub, len(row) > ROW_BYTES
 
 
@@ -101,7 +101,7 @@ def read_key_value(data: bytes) -> tuple[bytes, int, int, int, bytes]:
                     number |= (byte & 0x7F) << shift
                     shift += 7
                     if shift > 63:
-                        raise DecodeError("a number of a KeyValue has more than 64 bits")
+                        raise DecodeError("a number in a KeyValue record has more than 64 bits")
                     place += 1
                 number |= byte << shift
                 place += 1
@@ -121,7 +121,7 @@ def read_key_value(data: bytes) -> tuple[bytes, int, int, int, bytes]:
                 key, create, _, version, content, lease = read("KeyValue", data)
                 break
     except IndexError:
-        raise DecodeError("a KeyValue ends too early") from None
+        raise DecodeError("a KeyValue record is truncated") from None
     if place > end:
-        raise DecodeError("a KeyValue ends too early")
+        raise DecodeError("a KeyValue record is truncated")
     return key, create, version, lease, content

@@ -86,6 +86,6 @@ def _records(data: bytes) -> Iterator[bytes]:
     at = 0
     while size := int.from_bytes(data[at : at + 7], "little"):
         if at + 8 + size > len(data):
-            raise DecodeError("a record is cut off")
+            raise DecodeError("a record in etcd's WAL is truncated")
         yield data[at + 8 : at + 8 + size]
         at += 8 + size + -size % 8

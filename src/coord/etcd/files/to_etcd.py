@@ -113,5 +113,8 @@ def write_etcd(read: Read, name: str, file: File) -> tuple[Contents, Counts]:
     rows.finish(no_pause)
     notes = list(notes_for_etcd(rows.auth))
     if rows.is_within_import:
-        notes.append("An import was written in part, and the file lacks its rest. Export again when it has ended.")
+        notes.append(
+            "An import was in progress, so the exported file contains only a part of its keys. Export again after the "
+            "import has finished."
+        )
     return evolve(contents, notes=notes), rows.counts

@@ -41,7 +41,9 @@ class UserAdd(MultiStepCall):
         if not (options and options[0]):
             hashed = yield from _hash_of(password, hashed)
         elif password or hashed:
-            raise InvalidArgument("coord: a user with no_password takes no password: leave out one of the two")
+            raise InvalidArgument(
+                "coord: a user cannot have both the option no_password and a password: leave out one of the two"
+            )
         revision, _ = yield Request(Op.USER_ADD, [name, hashed])
         self.answer(revision)
 
@@ -59,7 +61,10 @@ class UserChangePassword(MultiStepCall):
         yield Request(Method.USER_GET, [name])
         if not self.connection.node.logins.has_password(name):
             if hashed != DUMMY_HASH:
-                raise FailedPrecondition(f"coord: user {name!r} has no password: give it one with 'coord user passwd'")
+                raise FailedPrecondition(
+                    f"coord: user {name!r} was created without a password, and etcd's API cannot give it one: set a "
+                    "password with 'coord user passwd'"
+                )
             hashed = ""
         revision, _ = yield Request(Op.USER_PASSWORD, [name, hashed])
         self.answer(revision)

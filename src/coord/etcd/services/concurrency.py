@@ -175,7 +175,10 @@ def _parse_leader(leader: list[Any] | None) -> tuple[bytes, int]:
     # S42: the leader's key contains the election's name and the lease. If the separate fields contradict the key, the
     # request is ambiguous, so refuse it.
     if not key.startswith(name) or (lease and not key.endswith(b"/%x" % lease)):
-        raise ApiError("election: the leader's key is not that of its name and lease: send what Campaign answered")
+        raise ApiError(
+            "election: the leader's key does not match its name and lease: pass the leader exactly as Campaign "
+            "returned it"
+        )
     return key, create_revision
 
 

@@ -91,7 +91,10 @@ def _compare(compare: Message) -> Message:
             # S42: the operand belongs to a different target. etcd would silently compare with zero, so forgetting to
             # set `target` would run the wrong branch. Refuse that instead.
             name = ENUMS["CompareTarget"][target]
-            raise InvalidArgument(f"coord: a compare of {name} has the operand of another target: set its target")
+            raise InvalidArgument(
+                f"coord: a compare has the target {name}, but its operand is for a different target: set the target "
+                "field to match the operand"
+            )
         operand = b"" if target == 3 else 0
     range_end = compare[8]
     return [target, result, key, operand, range_end] if range_end else [target, result, key, operand]
@@ -236,7 +239,10 @@ def _grant_permission(request: Message) -> tuple[int, Message]:
     if permission is None:
         raise InvalidArgument("etcdserver: permission not given")
     if not permission[1]:
-        raise InvalidArgument("etcdserver: invalid auth management: the key is empty; the first key is the byte 0")
+        raise InvalidArgument(
+            "etcdserver: invalid auth management: the permission's key is empty; to start at the lowest possible key, "
+            "use a single zero byte"
+        )
     check_permission_range(*permission[1:])
     return int(Op.ROLE_GRANT), [name, *permission]
 

@@ -42,7 +42,7 @@ _EVENTS: Final = 7
 """The position of the field `events` in the value list of a `WatchResponse`."""
 _AUTH_ERRORS: Final = {Kind.PERMISSION_DENIED: PermissionDenied, Kind.LOGIN_ENDED: Unauthenticated}
 """The auth errors that cancel only the affected watch. The other watches on its stream continue."""
-_CUT: Final = "coord: a watch ended in the middle of a large revision: watch again"
+_CUT: Final = "coord: a watch ended after only some events of a large revision had been sent: create the watch again"
 
 
 class _WatchRequester(Requester):
