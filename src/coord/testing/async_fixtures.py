@@ -30,7 +30,10 @@ class Deferred:
     """The arguments of `make`. Some may be a `Deferred` too."""
 
     def __getattr__(self, name: str) -> Any:
-        raise AttributeError(f"{name}: take this fixture as an argument of the test, because its value is made later")
+        raise AttributeError(
+            f"cannot access {name} yet, because this async fixture is only set up when the test runs: declare the "
+            "fixture as an argument of the test"
+        )
 
 
 def defer(make: Callable[..., Any], given: Mapping[str, Any]) -> Deferred | None:

@@ -453,7 +453,7 @@ class Cluster:
     def launch(self, name: str, function: Callable[..., Awaitable[object]], *arguments: Any, **named: Any) -> Program:
         """Run `await function(…)` as a program. `pause`, `kill`, `cut` and other faults take its `name`."""
         if name in self.members:
-            raise ValueError(f"{name} is a member")
+            raise ValueError(f"{name} is already a member")
         self.trace("launch", program=name)
         program = self.programs.make(name)
         self._nursery.start_soon(self.programs.run, program, partial(function, *arguments, **named), name=name)

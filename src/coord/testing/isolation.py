@@ -30,9 +30,11 @@ from coord.testing.redirect import Redirect, existing, pause_views
 
 Patch = Callable[[type, str, object], None]
 """A function like `monkeypatch.setattr`, which replaces an attribute until the test ends."""
-_OF_ASYNC: Final = "open the async client inside a test or a fixture that takes coord_endpoints"
-_OF_BLOCKING: Final = "take coord_endpoints before the client's first use, or coord_node in a fixture of a wider scope"
-_OF_EARLIER: Final = "this session, lock or watch is from before the test, so open another one inside the test"
+_OF_ASYNC: Final = "open the async client inside a test or a fixture that uses the fixture coord_endpoints"
+_OF_BLOCKING: Final = (
+    "request the fixture coord_endpoints before the client's first use, or coord_node in a fixture with a wider scope"
+)
+_OF_EARLIER: Final = "this session, lock or watch was opened before the test began, so open a new one inside the test"
 _of_earlier_tests: Final[WeakSet[BlockingDriver]] = WeakSet()
 """The blocking clients that earlier tests created for the fixtures' node. The code under test may have cached them, so
 each later test resets them."""

@@ -59,7 +59,7 @@ class Programs:
         """Register a new run of the program `name`. Raises `ValueError` if its previous run has not ended."""
         before = self.by_name.get(name)
         if before is not None and not before.ended.is_set():
-            raise ValueError(f"{name} is running")
+            raise ValueError(f"{name} is already running")
         self._launched += 1
         program = self.by_name[name] = Program(name, f"{name}#{self._launched}")
         return program

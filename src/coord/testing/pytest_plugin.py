@@ -163,7 +163,11 @@ def coord_endpoints(coord_node: str, request: pytest.FixtureRequest, monkeypatch
     from coord.testing.local_node import empty
 
     if "coord_cluster" in request.fixturenames:
-        pytest.fail("use coord_cluster or coord_endpoints: simulated time does not wait for a real node", pytrace=False)
+        pytest.fail(
+            "a test cannot use both coord_cluster and coord_endpoints, because simulated time does not wait for a real "
+            "node: use only one of them",
+            pytrace=False,
+        )
     # Redirect the clients again here, for two reasons. The test may have requested this fixture by `getfixturevalue`,
     # which the hooks do not see. And an earlier fixture may have opened a session, whose lease is about to be revoked.
     request.config.stash[_DEVELOPER].hide().redirect_to(coord_node)
@@ -220,7 +224,10 @@ def pytest_fixture_setup(fixturedef: Any, request: Any) -> Generator[None, objec
     """Defer the async fixtures of a test with a cluster until the test runs."""
     if "coord_cluster" not in request.fixturenames:
         if fixturedef.argname == "coord_cluster":
-            pytest.fail("take coord_cluster as an argument of the test, not by getfixturevalue", pytrace=False)
+            pytest.fail(
+                "coord_cluster cannot be requested with getfixturevalue(): declare it as an argument of the test",
+                pytrace=False,
+            )
         return (yield)
     if fixturedef.scope != "function":
         return (yield)
@@ -261,5 +268,7 @@ def _run(item: Any, test: Any) -> None:
 def _settings(node: pytest.Item) -> dict[str, Any]:
     marker = node.get_closest_marker("coord_cluster")
     if marker is not None and marker.args:
-        raise pytest.UsageError("coord_cluster takes named arguments: coord_cluster(size=3, seed=0)")
+        raise pytest.UsageError(
+            "the marker coord_cluster accepts only keyword arguments, such as coord_cluster(size=3, seed=0)"
+        )
     return {} if marker is None else dict(marker.kwargs)

@@ -148,7 +148,7 @@ class Nursery:
         is_caught = scope.__exit__(None if raised is None else type(raised), raised, None)
         if self._errors:
             errors = [*self._errors, *([raised] if isinstance(raised, Exception) else [])]
-            raise BaseExceptionGroup("tasks of a client have failed", errors)
+            raise BaseExceptionGroup("background tasks of a coord client have failed", errors)
         if raised is not error and raised is not None and not is_caught:
             raise raised
         return is_caught

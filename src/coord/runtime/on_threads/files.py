@@ -101,7 +101,7 @@ class Files:
 
     async def _wait(self, fd: int, event: int) -> None:
         if (fd, event) in self._waiting:
-            raise BusyError("another task already waits for this file")
+            raise BusyError("another task is already waiting on this file descriptor")
         task = self._scheduler.current
 
         def abort(_: object) -> object:

@@ -124,5 +124,5 @@ class Nursery:
         is_caught = self.cancel_scope.__exit__(kind, error, trace)
         if self._errors:
             errors = [*self._errors, *([error] if isinstance(error, Exception) else [])]
-            raise BaseExceptionGroup("tasks of a client have failed", errors)
+            raise BaseExceptionGroup("background tasks of a coord client have failed", errors)
         return is_caught

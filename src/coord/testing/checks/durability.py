@@ -135,14 +135,16 @@ class DurabilityChecker:
                 log = self._log(machine)
                 if message.index > log.last_index or message.term > log.hard_state.term:
                     raise NotDurable(
-                        f"{machine.name} acknowledges all up to {message.index} in term {message.term}: "
-                        f"its disk has {log.last_index} in term {log.hard_state.term}"
+                        f"{machine.name} acknowledged entries that are not on its disk: it acknowledged up to index "
+                        f"{message.index} in term {message.term}, but its disk has index {log.last_index} in term "
+                        f"{log.hard_state.term}"
                     )
             elif isinstance(message, VoteReply) and not message.is_pre and not message.refusal:
                 state = self._log(machine).hard_state
                 if (state.term, state.vote) != (message.term, message.to) and state.term <= message.term:
                     raise NotDurable(
-                        f"{machine.name} votes for {message.to:x} in term {message.term}: its disk has {state}"
+                        f"{machine.name} voted for {message.to:x} in term {message.term} before saving the vote: its "
+                        f"disk has {state}"
                     )
 
     def committed(self, machines: Iterable[Machine], configuration: Configuration, index: int, term: int) -> None:
@@ -159,8 +161,10 @@ class DurabilityChecker:
         }
         if not configuration.has_quorum(holders | gone):
             raise NotDurable(
-                f"entry {index} of term {term} is committed: of the voters' disks, only those of "
-                f"{', '.join(machine.name for machine in machines if machine.member_id in holders) or 'nobody'} have it"
+                f"entry {index} of term {term} was committed before a quorum had it on disk: of the voters' disks, "
+                "only those of "
+                f"{', '.join(machine.name for machine in machines if machine.member_id in holders) or 'nobody'} have "
+                "it"
             )
 
     def _log(self, machine: Machine) -> DurableLog:

@@ -33,5 +33,6 @@ class Ledger:
             self.committed_at[index] = now
         elif known != (term, data):
             raise LogDivergence(
-                f"{member} commits entry {index} of term {term}; another member had one of term {known[0]}"
+                f"the logs have diverged: {member} committed entry {index} of term {term}, but another member "
+                f"committed a different entry of term {known[0]} at that index"
             )

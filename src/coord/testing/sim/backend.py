@@ -58,7 +58,10 @@ class SimState:
         self.spilled = (self.spilled or next(iter(segment.records))) if segment.is_spill else 0
         for key, record in segment.records.items():
             if self.keys and key <= self.keys[-1]:
-                raise DamageError(f"a record above {key >> 32}.{key & 0xFFFFFFFF} is there already; {REMEDY}")
+                raise DamageError(
+                    f"the simulated store already has a record at or above revision {key >> 32}.{key & 0xFFFFFFFF}; "
+                    f"{REMEDY}"
+                )
             undo.records.append((key, None))
             self.records[key] = record
             self.keys.append(key)
@@ -345,7 +348,7 @@ class SimBackend:
     def switch(self) -> None:
         """Durably replace the current state by the one that was staged from a snapshot."""
         if self.staged is None:
-            raise DiskError("nothing is staged")
+            raise DiskError("the simulated store has no staged snapshot to switch to")
         self.state, self.staged = self.staged, None
         self.unsynced.clear()
 
