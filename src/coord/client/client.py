@@ -67,22 +67,22 @@ class connect(EnteredAsync, AbstractAsyncContextManager["Client"]):  # noqa: N80
       `COORD_CLIENT_NAME`, or `program[pid]@host`.
     - `exactly_once`: if False, the first write saves one round trip, but the client never repeats a write that may have
       been applied.
-    - `tls`: a `coord.Tls` with files for TLS. Then every endpoint is called by TLS, whatever its scheme. Without it,
+    - `tls`: a `coord.Tls` with files for TLS. Every endpoint then uses TLS, whatever its scheme. Without it,
       `https://` endpoints need a certificate that this system trusts.
     - `user` and `password`: who this client is, if [authentication](../users.md) is enabled.
     - `profile`: the path of a [profile](../users.md#profiles), a file with endpoints, CA and credentials. By default it
-      is the one in `COORD_PROFILE`; `""` means none. The other arguments and `COORD_ENDPOINTS` win over it.
+      is the one in `COORD_PROFILE`; `""` means none. The other arguments and `COORD_ENDPOINTS` override it.
       The client [follows](../client.md#the-client-follows-its-cluster) changes of that file.
-    - `namespace`: goes before [every key and name](../teams.md#namespace), and is taken off every answer. By default
-      it is `COORD_NAMESPACE`, or that of the profile; `""` means none.
+    - `namespace`: a prefix that is added to [every key and name](../teams.md#namespace), and removed from every answer.
+      By default it is `COORD_NAMESPACE`, or that of the profile; `""` means none.
     - `follow_members`: whether the client learns further endpoints from the cluster. By default it does so only if its
       endpoints come from a profile, and `COORD_FOLLOW_MEMBERS` is not false.
     - `lazy`: if True, entering the block does not wait for a connection. So a program can start during an outage.
     - `random`, `dial` and `clock`: for tests.
 
     Raises `ValueError` if an endpoint, the namespace or the profile is malformed. Entering the block raises
-    `ConnectionFailed` if no endpoint can be reached. An exception in the block comes out as it is, not in an exception
-    group.
+    `ConnectionFailed` if no endpoint can be reached. An exception in the block propagates unwrapped, not in an
+    exception group.
     """
 
     usage = "async with coord.connect(…) as client:"
@@ -185,15 +185,15 @@ class connect(EnteredAsync, AbstractAsyncContextManager["Client"]):  # noqa: N80
 class Client(ClientLocks[LockContext[Lock]], Methods):
     """A client of the cluster for any number of tasks; `connect` opens it.
 
-    Reads are linearizable. With `serializable`, a node answers from its own state, which is faster and may be old.
+    Reads are linearizable. With `serializable`, a node answers from its own state, which is faster but may be stale.
     Every call takes a `timeout` in seconds; None means the client's.
 
     Until the timeout, the client repeats a call that was refused or not answered, also through other nodes. Each write
     has a sequence number, so the cluster applies it at most once. If the client cannot know whether a write was
     applied, the call raises `OutcomeUnknown`.
 
-    Calls that are made at the same time take effect in any order. A cancelled write may still be applied until older
-    writes of this client are answered, and a later one has succeeded.
+    Calls that are made at the same time take effect in any order. A cancelled write may still be applied, until this
+    client's earlier writes have been answered and a later write has succeeded.
 
     After `fork`, the client raises `ClientClosed` in the child.
     """
@@ -349,7 +349,8 @@ class Client(ClientLocks[LockContext[Lock]], Methods):
         `timeout` is for entering the block. Raises `ValueError` there if the settings are wrong.
 
         `cache_file` keeps the last valid settings. Entering then starts from that file if the settings are wrong, or
-        if the cluster does not answer within `timeout`, by default 2 s. They follow the cluster as soon as they can.
+        if the cluster does not answer within `timeout`, by default 2 s. The settings follow the cluster again as soon
+        as possible.
         """
         return Settings(self._driver, self._nursery, name, kind, timeout, cache_file)
 

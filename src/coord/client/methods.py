@@ -474,7 +474,7 @@ class Methods:
         """Renew a lease for its whole TTL. Raises `NotFound`.
 
         If you give the TTL as `ttl_s`, the client asks another node after at most a sixth of it without an answer. A
-        lease of 5 s or more that is renewed so, three times per TTL, survives the loss of any one node.
+        lease of 5 s or more that is renewed in this way three times per TTL survives the loss of any one node.
         """
         return await self._driver.send(requests.lease_keep_alive(lease, ttl_s), timeout)
 
@@ -606,7 +606,8 @@ class Methods:
     ) -> listings.DiskUsageResponse:
         """Return keys and bytes by prefix, as `coord du` shows them. Only keys that the user may read count.
 
-        A row sums up `depth` folders below `prefix`. Without a `timeout`, this may take two minutes.
+        Keys are grouped by their first `depth` folder levels below `prefix`. Without a `timeout`, this may take two
+        minutes.
         """
         request = listings.disk_usage(prefix, depth, limit, serializable)
         return await self._driver.send(request, DISK_USAGE_TIMEOUT_S if timeout is None else timeout)
@@ -624,7 +625,7 @@ class Methods:
     ) -> listings.KeyListResponse:
         """Return a page of the folders and keys right below `prefix`, of those that the user may read.
 
-        With `search`, return the keys at any depth whose names have it, whatever the case of ASCII letters. Pass `next`
+        With `search`, return the keys at any depth whose names contain that text, ignoring ASCII case. Pass `next`
         as `start` until it is empty. A page of a search can be empty before that.
         """
         return await self._driver.send(listings.key_list(prefix, start, limit, search, serializable), timeout)
@@ -702,8 +703,9 @@ class Methods:
     ) -> r.SnapshotResponse:
         """Begin a backup of the whole state, or return its chunk at `offset`. `coord snapshot save` uses this.
 
-        `backup` is 0 at first, and then the id in the answer. Ask a single node for the chunks in order, until
-        `offset` is the size. With `serializable`, the backup has what that node has, even without a leader.
+        Pass `backup=0` in the first call, and the id from its answer in later calls. Ask a single node for the chunks
+        in order, until `offset` reaches the file's size. With `serializable`, the backup has what that node has, even
+        without a leader.
         """
         return await self._driver.send(requests.snapshot(backup, offset, serializable), timeout)
 
@@ -733,13 +735,14 @@ class Methods:
     # -- users and roles
 
     async def auth_status(self, *, timeout: float | None = None) -> r.AuthStatusResponse:
-        """Return whether authentication is enabled, and the revision of users and roles, which each change raises."""
+        """Return whether authentication is enabled, and the revision of users and roles, which rises at each change."""
         return await self._driver.send(requests.auth_status(), timeout)
 
     async def auth_enable(self, *, insecure: bool = False, timeout: float | None = None) -> r.AuthResponse:
         """Enable authentication. The user `root` must exist, with the role `root`.
 
-        With `insecure`, also if the members' links have no TLS. Then anybody in their network can do everything.
+        `insecure` allows this even if the links between members have no TLS. Anybody on their network can then bypass
+        authentication.
         """
         return await self._driver.send(requests.auth_change(Op.AUTH_ENABLE, *([True] if insecure else [])), timeout)
 

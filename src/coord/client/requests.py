@@ -109,10 +109,10 @@ class RangeOptions(TypedDict, total=False):
 
     - `prefix`: read all keys that start with the given key.
     - `range_end`: read from the given key up to this one, which is excluded. `b"\\0"` means the end of the keyspace.
-    - `limit`: the most keys to return; 0 means all.
+    - `limit`: the maximum number of keys to return; 0 means all.
     - `revision`: the revision to read at; 0 means the newest.
     - `min_…` and `max_…`: return only keys within these bounds, which are included; 0 means no bound.
-    - `serializable`: the node answers from its own state. That is fast and may be old, but never older than what this
+    - `serializable`: the node answers from its own state. The result may be stale, but is never older than what this
       client has seen.
     """
 

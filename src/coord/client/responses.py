@@ -110,7 +110,7 @@ class MemberListResponse:
 class Batch:
     """All changes of one revision that a watch asked for.
 
-    A batch without events says that the watch has everything up to its revision.
+    A batch without events is a progress notification: all events up to its revision have been delivered.
     """
 
     revision: Revision

@@ -21,8 +21,8 @@ class Author:
     """Who made a revision.
 
     `kind` is `write`, `revoke` for a client that revoked a lease, `expiry`, `import`, or `cluster` for a change that
-    the cluster made by itself. `name` is the client's own claim, and for a client of etcd its user agent. `user` is
-    empty without a login. `address` is the host from which the node saw the client connect.
+    the cluster made by itself. `name` is whatever the client reported, which for an etcd client is its user agent.
+    `user` is empty without a login. `address` is the host from which the node saw the client connect.
     """
 
     kind: str

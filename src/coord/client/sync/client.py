@@ -85,14 +85,14 @@ def connect_sync(
       `COORD_CLIENT_NAME`, or `program[pid]@host`.
     - `exactly_once`: if False, the first write saves one round trip, but the client never repeats a write that may have
       been applied.
-    - `tls`: a `coord.Tls` with files for TLS. Then every endpoint is called by TLS, whatever its scheme. Without it,
+    - `tls`: a `coord.Tls` with files for TLS. Every endpoint then uses TLS, whatever its scheme. Without it,
       `https://` endpoints need a certificate that this system trusts.
     - `user` and `password`: who this client is, if [authentication](../users.md) is enabled.
     - `profile`: the path of a [profile](../users.md#profiles), a file with endpoints, CA and credentials. By default it
-      is the one in `COORD_PROFILE`; `""` means none. The other arguments and `COORD_ENDPOINTS` win over it.
+      is the one in `COORD_PROFILE`; `""` means none. The other arguments and `COORD_ENDPOINTS` override it.
       The client [follows](../client.md#the-client-follows-its-cluster) changes of that file.
-    - `namespace`: goes before [every key and name](../teams.md#namespace), and is taken off every answer. By default
-      it is `COORD_NAMESPACE`, or that of the profile; `""` means none.
+    - `namespace`: a prefix that is added to [every key and name](../teams.md#namespace), and removed from every answer.
+      By default it is `COORD_NAMESPACE`, or that of the profile; `""` means none.
     - `follow_members`: whether the client learns further endpoints from the cluster. By default it does so only if its
       endpoints come from a profile, and `COORD_FOLLOW_MEMBERS` is not false.
     - `random` and `clock`: for tests.
@@ -118,14 +118,14 @@ def _copy(first: tuple[Any, ...], last: tuple[Any, ...]) -> BlockingClient:
 class BlockingClient(ClientLocks["AcquirableLock[BlockingLock]"], BlockingMethods):
     """A client whose calls block; `connect_sync` makes it.
 
-    Reads are linearizable. With `serializable`, a node answers from its own state, which is faster and may be old.
+    Reads are linearizable. With `serializable`, a node answers from its own state, which is faster but may be stale.
     Every call takes a `timeout` in seconds; None means the client's.
 
     Until the timeout, the client repeats a call that was refused or not answered, also through other nodes. Each write
     has a sequence number, so the cluster applies it at most once. If the client cannot know whether a write was
     applied, the call raises `OutcomeUnknown`.
 
-    Any number of threads may share a client, and are served side by side.
+    Any number of threads may share a client, and their calls run concurrently.
 
     If a signal handler raises during a call, the exception comes out of the call, and the client stays usable. Signal
     handlers and destructors may make calls too. But a destructor's call can raise while the interpreter shuts down, so
@@ -334,7 +334,8 @@ class BlockingClient(ClientLocks["AcquirableLock[BlockingLock]"], BlockingMethod
         `timeout` is for entering the block. Raises `ValueError` there if the settings are wrong.
 
         `cache_file` keeps the last valid settings. Entering then starts from that file if the settings are wrong, or
-        if the cluster does not answer within `timeout`, by default 2 s. They follow the cluster as soon as they can.
+        if the cluster does not answer within `timeout`, by default 2 s. The settings follow the cluster again as soon
+        as possible.
         """
         from coord.client.recipes.views.settings.sync import BlockingSettings
 

@@ -57,7 +57,8 @@ class SessionLocks(Generic[Context]):
         """Share the read-write lock `name` with other readers while the block runs; otherwise as `lock`.
 
         Contenders are served in the order of their arrival: a reader waits only for the writers before it. A reader's
-        fence is higher than that of every earlier writer. Readers at the same time are not ordered by their fences.
+        fence is higher than that of every earlier writer. Among concurrent readers, a higher fence does not mean a
+        newer write.
         """
         return self._lock(read_lock_of(self.lease_deadline, name, value), wait, release_in_background, reentrant)
 
@@ -85,8 +86,8 @@ class SessionLocks(Generic[Context]):
     ) -> Context:
         """Hold one of the `permits` of the semaphore `name` while the block runs; otherwise as `lock`.
 
-        All users of the name must give the same number, because each client counts for itself. Holders at the same time
-        are not ordered by their fences.
+        All users of the name must pass the same `permits`, because each client enforces the limit itself. Among
+        concurrent holders, a higher fence does not mean a newer write.
         """
         return self._lock(
             semaphore_of(self.lease_deadline, name, permits, value), wait, release_in_background, reentrant

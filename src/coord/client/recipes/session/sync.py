@@ -126,15 +126,15 @@ class BlockingSession(SessionLocks[AcquirableLock[BlockingLock]], BlockingLeaseH
 
         - `every`: the period, in seconds or as text such as `"1h"`. This host's clock says which period it is.
         - `cron`: a schedule such as `"0 3 * * 1-5"`. A period lasts from one firing to the next.
-        - `timezone`: the zone of the schedule, such as `"Europe/Berlin"`. The job stores it. By default it is the one
-          that the job has, and for a new job this host's.
+        - `timezone`: the zone of the schedule, such as `"Europe/Berlin"`. The job stores it. The default is the job's
+          stored zone, or this host's zone for a new job.
         - `id`: a text in place of a period, such as the version of a migration.
-        - `at_most_once`: never repeat a run that began. If that has not succeeded, raise `RunFailed`. So does a period
-          that began before a restore of the cluster, and has no record.
+        - `at_most_once`: never repeat a run that began. Raises `RunFailed` if that run has not succeeded, or if the
+          period began before a restore of the cluster and has no record.
         - `wait`: as for `lock`, but by default ten periods, or a day for an id.
 
         The other callers wait for the success. If the work raises, its caller gets the error, and the next one runs it.
-        Runs of one name never overlap, because each holds a lock. Its loss raises `LockLost`.
+        Runs of one name never overlap, because each holds a lock. Losing that lock raises `LockLost`.
 
         A crash between the work and its record repeats the work. A period or id that the job may have forgotten raises
         `RunFailed`.
@@ -191,7 +191,8 @@ class BlockingSession(SessionLocks[AcquirableLock[BlockingLock]], BlockingLeaseH
           raise or return False.
         - `check_interval`: seconds from one check to the next.
         - `check_timeout`: seconds after which a check fails; by default `check_interval`.
-        - `fail_after`: this many failures in a row deregister the instance. The first check decides alone.
+        - `fail_after`: this many failures in a row deregister the instance. The first check alone sets the initial
+          state.
         - `pass_after`: this many passes in a row register it again.
 
         A check function runs in a thread of its own, and is not interrupted.

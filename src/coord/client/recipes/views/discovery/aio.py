@@ -72,7 +72,7 @@ class Discovery(ServiceView, AbstractAsyncContextManager["Discovery"]):
             while True:
                 instances, known = await api.changed(known), api.version
 
-        Without `since`, it waits for the next change. Raises `ClientClosed` if the view is left meanwhile.
+        Without `since`, it waits for the next change. Raises `ClientClosed` if the view is closed meanwhile.
         """
         self._driver.require_own_run()
         if not self._entry_lock.locked():

@@ -133,7 +133,7 @@ class ServiceView:
 
         - `round_robin`: all in turn, starting with a random one.
         - `random`: any of them.
-        - `least_used`: the one that the fewest blocks of `use` have; if there are several, in turn.
+        - `least_used`: the one with the fewest open `use` blocks; ties are broken round-robin.
         """
         chosen = self._picker.pick(self._instances, policy, where)
         if chosen is None:

@@ -87,7 +87,7 @@ class BlockingDiscovery(ServiceView, AbstractContextManager["BlockingDiscovery"]
 
         - `round_robin`: all in turn, starting with a random one.
         - `random`: any of them.
-        - `least_used`: the one that the fewest blocks of `use` have; if there are several, in turn.
+        - `least_used`: the one with the fewest open `use` blocks; ties are broken round-robin.
         """
         self._resume()
         with self._informer.lock:
@@ -122,7 +122,7 @@ class BlockingDiscovery(ServiceView, AbstractContextManager["BlockingDiscovery"]
             while True:
                 instances, known = api.changed(known), api.version
 
-        Without `since`, it waits for the next change. Raises `ClientClosed` if the view is left meanwhile.
+        Without `since`, it waits for the next change. Raises `ClientClosed` if the view is closed meanwhile.
 
         Raises `TimeoutError` after `timeout` seconds; None waits forever.
         """

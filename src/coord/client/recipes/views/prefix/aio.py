@@ -58,7 +58,7 @@ class View(PrefixView, AbstractAsyncContextManager["View"]):
         even if no key of the view has changed. `timeout` limits the whole call; None means the client's timeout.
 
         Raises what a read raises, such as `DeadlineExceeded` or `PermissionDenied`, and `ClientClosed` if the view is
-        closed. A call that fails does the view no harm.
+        closed. A failed call does not affect the view.
         """
         self._before_read()
         driver = self._driver
@@ -81,7 +81,7 @@ class View(PrefixView, AbstractAsyncContextManager["View"]):
         A program that applies them all has the cluster's state. For a slow reader, and after a gap such as a
         compaction, changes are merged by key. So a key that came and went may not appear.
 
-        The iteration raises `ClientClosed` when the view has been left.
+        The iteration raises `ClientClosed` once the view is closed.
         """
         self._before_read()
         return _Changes(self, self._new_reader())

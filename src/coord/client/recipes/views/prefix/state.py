@@ -86,7 +86,7 @@ class PrefixView(Mapping[bytes, bytes]):
 
     @property
     def is_stale(self) -> bool:
-        """True while the cluster cannot be reached, and after the view was left. It then shows the last known keys.
+        """True while the cluster cannot be reached, and after the view is closed. It then shows the last known keys.
 
         A silent node is noticed within 10 s, and one without a leader within an election timeout.
         """

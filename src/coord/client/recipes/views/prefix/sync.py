@@ -71,7 +71,7 @@ class BlockingView(PrefixView, AbstractContextManager["BlockingView"]):
         even if no key of the view has changed. `timeout` limits the whole call; None means the client's timeout.
 
         Raises what a read raises, such as `DeadlineExceeded` or `PermissionDenied`, and `ClientClosed` if the view is
-        closed. A call that fails does the view no harm.
+        closed. A failed call does not affect the view.
         """
         # Skip this class's `_before_read`, whose wait after a fork would ignore `timeout`.
         super()._before_read()
@@ -98,7 +98,7 @@ class BlockingView(PrefixView, AbstractContextManager["BlockingView"]):
         A program that applies them all has the cluster's state. For a slow reader, and after a gap such as a
         compaction, changes are merged by key. So a key that came and went may not appear.
 
-        The iteration raises `ClientClosed` when the view has been left.
+        The iteration raises `ClientClosed` once the view is closed.
 
         It raises `TimeoutError` if no change comes for `timeout` seconds, and can go on after that. None waits forever.
         """

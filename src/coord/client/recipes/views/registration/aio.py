@@ -125,7 +125,7 @@ class Registration(RegistrationState, AbstractAsyncContextManager["Registration"
 
     @checked
     async def update(self, metadata: Mapping[str, Any] | None) -> None:
-        """Replace the metadata. Returns once the registry has it, or the instance is out of it for being unhealthy.
+        """Replace the metadata. Returns once the registry has it, or the instance is deregistered as unhealthy.
 
         Raises `ClientClosed` if the registration ends first. If the call is cancelled, the change is still made as soon
         as the cluster can be reached.

@@ -29,7 +29,7 @@ class Settings(SettingsView[Model], AbstractAsyncContextManager["Settings[Model]
     themselves. Invalid ones change nothing, and are logged once to `coord.client`. During an outage the settings
     stay as they are.
 
-    Any number of tasks may use them, but they can be entered only once.
+    Any number of tasks may use this object, but it can be entered only once.
     """
 
     def __init__(
@@ -71,7 +71,7 @@ class Settings(SettingsView[Model], AbstractAsyncContextManager["Settings[Model]
             while True:
                 limits = await settings.changed(limits)
 
-        Raises `ClientClosed` if the settings are left meanwhile.
+        Raises `ClientClosed` if the settings are closed meanwhile.
         """
         self._driver.require_own_run()
         current = self.current

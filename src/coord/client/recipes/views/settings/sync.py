@@ -84,7 +84,7 @@ class BlockingSettings(SettingsView[Model], AbstractContextManager["BlockingSett
             while True:
                 limits = settings.changed(limits)
 
-        Raises `ClientClosed` if the settings are left meanwhile.
+        Raises `ClientClosed` if the settings are closed meanwhile.
 
         Raises `TimeoutError` after `timeout` seconds; None waits forever.
         """

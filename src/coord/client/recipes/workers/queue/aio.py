@@ -106,8 +106,8 @@ class Queue:
     async def get(self) -> bytes:
         """Wait for the first item, remove it, and return it. It waits through any outage.
 
-        A cancelled call has taken nothing, or still returns its item. To find out, it can go on for up to the client's
-        timeout. If it cannot find out, it raises `OutcomeUnknown`: the item may be lost.
+        A cancelled call either has taken nothing, or still returns its item. To find out which, it may keep running for
+        up to the client's timeout. If it cannot find out, it raises `OutcomeUnknown`: the item may be lost.
         """
         self._driver.require_own_run()
         async with self._get_lock:
