@@ -180,7 +180,7 @@ def _confirm(survivor: OfflineMember, line: Parsed) -> None:
             "If coord 0.6 has restored or recovered this cluster on other hosts, its fencing tokens had 16 digits, "
             "and the new ones can be lower. In that case, recover with --long-revisions."
         )
-    confirm(line, "Continue?")
+    confirm(line, "Go on?")
 
 
 def _describe(survivor: OfflineMember) -> str:

@@ -108,7 +108,7 @@ def _break(client: BlockingClient, name: bytes, line: Parsed, settings: Settings
         *(f"  {one}" for one in others),
     ]
     _show_plan(plan, is_for_program=settings.is_json)
-    confirm(line, "Revoke the session?", takes_pipe=True)  # earlier releases accepted a piped answer
+    confirm(line, "End the session?", takes_pipe=True)  # earlier releases accepted a piped answer
     try:
         client.break_lock(holder)
     except FenceLost:
