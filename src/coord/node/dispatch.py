@@ -167,7 +167,10 @@ class Dispatcher(Part):
     def _range_page(self, request: Request) -> None:
         asked = parse_range(request.arguments)
         if asked.count_only or not is_in_key_order(asked):
-            raise InvalidArgument("coord: a page has keys in their order: send a range to count or to sort")
+            raise InvalidArgument(
+                "coord: a paged read cannot be count-only or sorted other than by ascending key: use a plain range "
+                "request instead"
+            )
         request.method = _RANGE
         self._queue_range(request, asked, partial(self.reader.range, asked, is_page=True))
 

@@ -207,7 +207,7 @@ class Election(Part):
         # S12: the only voter can campaign without waiting for a timeout, but it must first apply all its committed
         # entries.
         if self.machine.applied_index == self.raft.log.committed:
-            self.raft.campaign("the only voter needs nobody else's vote")
+            self.raft.campaign("this member is the only voter, so it needs no other votes")
             if self.raft.role is not Role.FOLLOWER:
                 self.wake()
 

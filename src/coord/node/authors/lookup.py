@@ -56,9 +56,12 @@ class AuthorLookup(Part):
     def of_member(self, request: Request, revisions: list[Any]) -> None:
         """Answer another member's query with the authors that this member has recorded for these revisions."""
         if not isinstance(request.sink, PeerCaller):
-            raise errors.PermissionDenied("coord: only members ask by revision alone: send authors, which names keys")
+            raise errors.PermissionDenied(
+                "coord: only cluster members may look up authors by revision alone: use the method 'authors', which "
+                "takes keys"
+            )
         if self.recorder is None:
-            raise errors.FailedPrecondition("its record of authors is turned off")
+            raise errors.FailedPrecondition("it is configured not to record who made each write")
         seconds = {revision: second for revision, second, *_ in revisions}
         # Wait until this member has applied the newest revision in the query. The querying member may have applied it a
         # moment earlier.
@@ -69,7 +72,11 @@ class AuthorLookup(Part):
         if error is None:
             self.reader.responder.answer(request, [[revision, list(author)] for revision, author in found.items()])
         else:
-            why = "its disk has failed" if isinstance(error, DiskError) else "its record of authors cannot be read"
+            why = (
+                "its disk has failed"
+                if isinstance(error, DiskError)
+                else "it cannot read its record of who made each write"
+            )
             self.reader.responder.refuse(request, errors.Unavailable(why))
 
 

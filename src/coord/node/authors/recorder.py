@@ -181,9 +181,9 @@ class Recorder(Part):
         record with a different second is ignored: it is from a rolled-back history that used the same revision number.
         """
         if self.env.author_worker.busy_for_s > _HUNG_S:
-            raise errors.Unavailable("its disk does not answer")
+            raise errors.Unavailable("its disk is not responding")
         if self._searches >= AUTHOR_SEARCHES_MAX:
-            raise errors.Unavailable("it is busy with other questions")
+            raise errors.Unavailable("it is busy with other lookups of who made a write")
         found: dict[int, Author] = {}
         boot = self._boot
         copies = self._copies()

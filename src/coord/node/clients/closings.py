@@ -19,7 +19,7 @@ from coord.mvcc.index.key_index import CREATE
 from coord.mvcc.machine import StateMachine
 from coord.mvcc.sessions.owners import owned_by
 from coord.node.clients.connected import users_of
-from coord.node.core.line_rates import LineRates
+from coord.node.core.line_rates import WITHOUT_LOCKS, LineRates
 from coord.node.core.ports import ConnectedClient, Log
 from coord.observe.event_spec import LIST_ITEMS_SHOWN
 from coord.protocol.locks import contender_key
@@ -53,7 +53,7 @@ class ClosingLog:
                 by_user[holder.user if holder and holder.user in users else ""][lease] = has_locks
         for user, leases in by_user.items():
             # As for expiries, leases without locks have a rate limit of their own, so that they crowd out no others.
-            kind = _CLOSED if any(leases.values()) else f"{_CLOSED} without locks"
+            kind = _CLOSED if any(leases.values()) else f"{_CLOSED}{WITHOUT_LOCKS}"
             if self.rates.admits(kind, user, client.name, client.peer, frozenset(leases)):
                 self.log(_CLOSED, client=client.name or None, user=user or None, peer=client.peer, leases=list(leases))
 

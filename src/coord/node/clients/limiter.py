@@ -634,7 +634,7 @@ class Limiter(Part):
                     self.note(account.name, "connections", is_refused=True)
                     who = {"client": client.name or None, "user": account.name, "peer": client.peer}
                     self.log("client.limit.refused", **who, limit="connections", allowed=account.limits.connections)
-                    client.drop(f"too many connections: this user may have {account.limits.connections}")
+                    client.drop(f"too many connections: the limit for this user is {account.limits.connections}")
 
 
 def _connection_of(sink: Sink) -> object:

@@ -76,7 +76,11 @@ class LoginThrottle:
             del self._waiting[address]
         self._count -= len(over)
         for done in over:
-            done(errors.Unavailable("coord: too many passwords from this address wait to be checked: try again"))
+            done(
+                errors.Unavailable(
+                    "coord: too many logins from this address are waiting for their password check: try again"
+                )
+            )
 
     def _start_next(self) -> None:
         if self._is_busy:

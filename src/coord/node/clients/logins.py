@@ -168,7 +168,7 @@ class Logins(Part):
 
     def _check_current(self) -> None:
         if self.is_replaying():
-            raise errors.not_current("it does not know today's users yet")
+            raise errors.not_current("it is still replaying its log, so its list of users may be out of date")
 
     # ---- passwords
 
@@ -517,8 +517,8 @@ class Logins(Part):
             return None
         if self.are_members_open() and not (arguments and arguments[0]):
             text = (
-                "coord: members speak without TLS, so users would keep nobody out: give them certificates, "
-                "or say 'coord auth enable --insecure'"
+                "coord: the members communicate without TLS, so anyone who reaches a peer port could bypass "
+                "authentication: give the members certificates, or run 'coord auth enable --insecure'"
             )
             return Resolved.REFUSED, FailedPrecondition(text).to_wire()
         return Resolved.TOKEN_KEY, self.random(32)

@@ -78,7 +78,12 @@ class ClientSink(ABC):
             # A request id is used twice. A refusal under that id would be mistaken for the reply to the other request,
             # so the refusal is sent with id 0.
             twice = new & still_open or {one for one, times in Counter(item[0] for item in ids).items() if times > 1}
-            self.refuse([0], InvalidArgument(f"coord: request id {min(twice)} is already open"))
+            self.refuse(
+                [0],
+                InvalidArgument(
+                    f"coord: request id {min(twice)} is already in use by a pending request on this connection"
+                ),
+            )
             return False
         if len(still_open) + len(new) > REQUESTS_OPEN_PER_CONNECTION:
             self.refuse([request_id for request_id, _ in ids], too_many_requests())
@@ -106,7 +111,12 @@ class ClientSink(ABC):
             counts[_METHOD_NAMES.get(method, _UNKNOWN)] += 1
             if method != _CANCEL:
                 if request_id in still_open:
-                    self.refuse([0], InvalidArgument(f"coord: request id {request_id} is already open"))
+                    self.refuse(
+                        [0],
+                        InvalidArgument(
+                            f"coord: request id {request_id} is already in use by a pending request on this connection"
+                        ),
+                    )
                     continue
                 if len(still_open) >= REQUESTS_OPEN_PER_CONNECTION:
                     self.refuse([request_id], too_many_requests())
@@ -138,7 +148,10 @@ class ClientSink(ABC):
 
     def _refuse_without_cluster(self, ids: list[int]) -> None:
         # Clients retry several times a second, so this refusal is not logged.
-        self.reject(ids, self.node.health()["linearizable_read"] or no_leader("there is no cluster yet"))
+        self.reject(
+            ids,
+            self.node.health()["linearizable_read"] or no_leader("this member has not created or joined a cluster yet"),
+        )
 
     # ---- The methods of `Sink`, which the node calls
 

@@ -160,32 +160,40 @@ class Row:
 
 
 TABLE: Final[Mapping[State, Row]] = {
-    State.EMPTY:       Row(Votes.OFF,      Serves.CLOSED,     "it founds or joins a cluster"),
-    State.STOPPED:     Row(Votes.OFF,      Serves.CLOSED,     "its cluster is chosen again"),
-    State.STARTING:    Row(Votes.OFF,      Serves.CLOSED,     "it has read its data, and is no clone"),
-    State.RESTORED:    Row(Votes.OFF,      Serves.CLOSED,     "no other cluster has the addresses of its members"),
-    State.PROBING:     Row(Votes.YES,      Serves.CLOSED,     "it has applied its log, and has asked the others"),
-    State.REMOVED:     Row(Votes.NO_VOTER, Serves.NOT_READY,  "its process ends",
+    State.EMPTY:       Row(Votes.OFF,      Serves.CLOSED,     "it creates or joins a cluster"),
+    State.STOPPED:     Row(Votes.OFF,      Serves.CLOSED,     "its stopped cluster is resumed"),
+    State.STARTING:    Row(Votes.OFF,      Serves.CLOSED,     (
+"it has read its data and checked that it is not a copy of a running member"
+)),
+    State.RESTORED:    Row(Votes.OFF,      Serves.CLOSED,     (
+"no other cluster is running at the addresses of its members"
+)),
+    State.PROBING:     Row(Votes.YES,      Serves.CLOSED,     (
+"it has applied its log and checked with the other members"
+)),
+    State.REMOVED:     Row(Votes.NO_VOTER, Serves.NOT_READY,  "its process exits",
                            fails=Check.LINEARIZABLE_READ),
-    State.REJOINING:   Row(Votes.BLANK,    Serves.NOT_READY,  "the others accept its rolled-back disk",
+    State.REJOINING:   Row(Votes.BLANK,    Serves.NOT_READY,  "the other members accept its rolled-back data directory",
                            fails=Check.JOINED),
     State.JOINING:     Row(Votes.BLANK,    Serves.NOT_READY,  "the cluster has registered its data directory",
                            fails=Check.JOINED),
-    State.LEARNER:     Row(Votes.NO_VOTER, Serves.NOT_READY,  "it is promoted",
+    State.LEARNER:     Row(Votes.NO_VOTER, Serves.NOT_READY,  "it is promoted to a voting member",
                            fails=Check.NON_LEARNER),
-    State.CORRUPT:     Row(Votes.YES,      Serves.NOT_READY,  "the alarm CORRUPT is disarmed",
+    State.CORRUPT:     Row(Votes.YES,      Serves.NOT_READY,  "the CORRUPT alarm is disarmed",
                            fails=Check.DATA_CORRUPTION),
     State.REPLAYING:   Row(Votes.YES,      Serves.HOLDS,      "it has caught up with the leader",
                            fails=Check.LINEARIZABLE_READ),
     State.SUSPENDED:   Row(Votes.YES,      Serves.SENDS_AWAY, "it reaches a quorum, and its disk keeps up",
                            fails=Check.LINEARIZABLE_READ),
-    State.UNCONFIRMED: Row(Votes.YES,      Serves.NOT_READY,  "a quorum confirms that it is current",
+    State.UNCONFIRMED: Row(Votes.YES,      Serves.NOT_READY,  "a quorum confirms that its data is up to date",
                            fails=Check.LINEARIZABLE_READ),
-    State.NO_CLUSTER:  Row(Votes.YES,      Serves.NOT_READY,  "it has applied the first entry of its cluster",
+    State.NO_CLUSTER:  Row(Votes.YES,      Serves.NOT_READY,  "it has applied the first entry of its cluster's log",
                            fails=Check.JOINED),
-    State.BELOW_FLOOR: Row(Votes.YES,      Serves.ONLY_READS, "its revision is above those of the stopped cluster",
+    State.BELOW_FLOOR: Row(Votes.YES,      Serves.ONLY_READS, (
+"its revision is above those of the cluster that it replaced"
+),
                            fails=Check.LINEARIZABLE_READ),
-    State.SERVING:     Row(Votes.YES,      Serves.YES,        "another state begins"),
+    State.SERVING:     Row(Votes.YES,      Serves.YES,        "it enters another state"),
 }  # fmt: skip
 
 

@@ -26,10 +26,11 @@ def check_certificate_names(
     hosts = _hosts(member)
     if any(is_certified(host, names) for host in hosts):
         return None
+    # Keep the word "certificate": `coord explain` classifies this refusal by it (`observe/explain/old_texts.py`).
     return Refusal(
         RefusalCode.OTHER_NAME,
-        f"its certificate is for {', '.join(sorted(names)) or 'nobody'}, and member {member.name or hex(member.id)} is "
-        f"reached at {', '.join(hosts)}: give it a certificate for that host",
+        f"the peer's certificate is for {', '.join(sorted(names)) or 'no host'}, but the peer URLs of member "
+        f"{member.name or hex(member.id)} use {', '.join(hosts)}: give that member a certificate for that host",
     )
 
 

@@ -15,6 +15,7 @@ from typing import Final
 
 from attrs import evolve, frozen
 
+from coord import matched_texts
 from coord.protocol.entries import Member
 from coord.protocol.features import RELEASES
 from coord.protocol.peer.hello import Claimant, Hello, Purpose, Refusal, RefusalCode, Welcome
@@ -26,14 +27,19 @@ BootId = tuple[int, int, int]
 
 ROLLBACK_CODES = {RefusalCode.OLD_BOOT, RefusalCode.LOST_ENTRIES, RefusalCode.RETURNING}
 _DISK_CODES = {*ROLLBACK_CODES, RefusalCode.OTHER_INCARNATION}
+ANOTHER_DIRECTORY: Final = "another data directory"
+RUNS_ON_A_COPY: Final = "runs on a copy of its data directory"
+"""Do not reword these two. A refusal that ends a process is logged without a `reason_code`, so `coord explain`
+recognizes it by these words: see `observe/explain/old_texts.py`."""
 _REMEDY = (
-    "remove it with 'coord member remove {0:x}', move its --data-dir aside, and add it again with "
-    "'coord member add'. After 'coord init', use 'coord invite --replace' instead. "
-    "If a majority have lost their data, use 'coord recover' on a member that still has its data"
+    f"{matched_texts.REMOVE_IT} {{0:x}}', move its --data-dir aside, and add it again with 'coord member add'. If the "
+    "cluster was set up with 'coord init', use 'coord invite --replace' instead. If a majority of the members have "
+    "lost their data, use 'coord recover' on a member that still has its data"
 )
-_REJOINS = "it recovers by itself once the other members have a leader"
+_REJOINS = "the member recovers automatically once the other members have a leader"
 _CANNOT_REJOIN = (
-    "it cannot come back by itself: if its release of coord is older than the others', start it with theirs; else {}"
+    "the member cannot rejoin automatically: if it runs an older release of coord than the other members, start it "
+    "with their release; otherwise {}"
 )
 RESTORED_BOOTSTRAP_ID: Final = 1
 """The bootstrap id of all members that create a cluster from a backup. Whether two of them restored the same backup is
@@ -222,13 +228,21 @@ def recheck_hello(hello: Hello, before: LocalView, local: LocalView, responder: 
             before.acknowledged.get(hello.member), hello.last_index, hello.evidence
         ):
             remedy = "" if hello.evidence else f". If its disk was rolled back, {_rejoin_remedy(hello.member, None)}"
-            why = f"this hello is older than the member's last acknowledgement: try again{remedy}"
+            why = (
+                "the member's handshake reports fewer log entries than it has acknowledged, and may just be outdated: "
+                f"try again{remedy}"
+            )
             return Refusal(RefusalCode.NOT_READY, why, local.evidence)
     if isinstance(answer, Welcome) and local.counts_rolled_back and not is_answered:
         # S35: members with rolled-back disks currently count in quorums, so accepting the dialer would get its data
         # directory recorded in the log as the member's. But the dialer did not answer at the member's registered
         # address, so it may be a clone.
-        return Refusal(RefusalCode.NOT_READY, "the member does not answer at its peer URLs: try again", local.evidence)
+        return Refusal(
+            RefusalCode.NOT_READY,
+            "the connecting member does not answer at its own peer URLs, so its identity cannot be confirmed: try "
+            "again",
+            local.evidence,
+        )
     return answer
 
 
@@ -243,10 +257,10 @@ def claimant_of(hello: Hello, peer: str) -> Claimant:
 def clone_error(member: int, responder: Responder) -> str:
     """Return the error for a process that runs on a copy of a running member's data directory."""
     return (
-        f"member {member:x} lives at {responder.url}, and this process runs on a copy of its data directory: stop it; "
-        "to make this host a member of its own, move its --data-dir aside and add it with 'coord member add'; if the "
-        f"member is to move here, stop the other one first and use 'coord member update {member:x} --peer-urls=…'; "
-        f"leave the data at {responder.url} as it is"
+        f"member {member:x} is already running at {responder.url}, and this process {RUNS_ON_A_COPY}. This process "
+        f"must not run: {matched_texts.STOP_TO_MAKE_MEMBER} a separate member, move its --data-dir aside and add it "
+        "with 'coord member add'; to move the member to this host, stop the original first and use 'coord member "
+        f"update {member:x} --peer-urls=…'; leave the data at {responder.url} as it is"
     )
 
 
@@ -259,8 +273,8 @@ def check_welcome(welcome: Welcome, to: int, local: LocalView) -> Refusal | None
         # S2: if a different member answers than the one that was dialed, the dialer closes the link.
         return Refusal(
             RefusalCode.OTHER_NAME,
-            f"member {to:x} was called, but member {welcome.member:x} answered: its peer URLs lead to another "
-            "process; see 'coord member list' and the other's --listen-peer-urls",
+            f"expected to reach member {to:x}, but member {welcome.member:x} answered: the peer URLs of {to:x} lead "
+            "to the wrong process; compare 'coord member list' with the --listen-peer-urls of the member that answered",
         )
     if welcome.member and welcome.member == local.member_id:
         return _same_name(welcome.member)
@@ -278,9 +292,9 @@ def _check_cluster(cluster_id: int, bootstrap: int, local: LocalView) -> Refusal
     if cluster_id != local.cluster_id:
         return Refusal(
             RefusalCode.OTHER_CLUSTER,
-            f"cluster {cluster_id:x} and cluster {local.cluster_id:x} are two clusters: correct the peer URL that "
-            "leads to the other one, or, once you know which cluster has the data that you need, move aside the "
-            "--data-dir of a member that should leave the other",
+            f"the two members belong to different clusters, {cluster_id:x} and {local.cluster_id:x}: correct the peer "
+            "URL that leads to the other cluster, or, once you know which cluster has the data that you need, "
+            f"{matched_texts.MOVE_ASIDE_DATA_DIR} of a member that should leave the other",
         )
     return None
 
@@ -293,17 +307,24 @@ def check_flags(theirs: int, own: int, *, is_member: bool) -> Refusal | None:
     if theirs and theirs != own == RESTORED_BOOTSTRAP_ID:
         # This node was restored from a backup and the dialer was not. Until this node has a cluster, it refuses with a
         # final code, because the empty members would otherwise create an empty cluster next to the restored one.
-        why = "the member that was called starts from a backup of etcd: restore the same backup on all members"
+        why = (
+            "the contacted member was restored from an etcd backup, but the connecting member was not: restore the "
+            "same backup on all members"
+        )
         return None if is_member else Refusal(RefusalCode.OTHER_FLAGS, why)
     if own and own != theirs == RESTORED_BOOTSTRAP_ID:
-        why = "the member that was called was not restored: stop it, and restore the same backup there"
+        why = (
+            "the connecting member was restored from an etcd backup, but the contacted member was not: stop the "
+            "contacted member, and restore the same backup there"
+        )
         return Refusal(RefusalCode.FLAGS_DIFFER, why)
     if theirs and own and theirs != own:
         # While this node has no cluster, nobody knows which side has the correct flags, so the refusal is not final.
         # One member with wrong flags must not lock out the others.
         return Refusal(
             RefusalCode.OTHER_FLAGS if is_member else RefusalCode.FLAGS_DIFFER,
-            "--initial-cluster or --initial-cluster-token differ between the two members: give all members the same",
+            "--initial-cluster or --initial-cluster-token differs between the two members: use the same values on all "
+            "members",
         )
     return None
 
@@ -314,8 +335,8 @@ def _check_release(release: Release, local: LocalView) -> Refusal | None:
     needed = RELEASES[local.cluster_version]
     return Refusal(
         RefusalCode.OLD_RELEASE,
-        f"this cluster needs coord {needed} or later, and the member runs coord {release.name}: start coord {needed} "
-        f"there, or go back with 'coord upgrade lower' first",
+        f"this cluster requires coord {needed} or later, but the member runs coord {release.name}: start it with "
+        f"coord {needed}, or first lower the cluster version with 'coord upgrade lower'",
     )
 
 
@@ -335,13 +356,18 @@ def _check_receiver(to: int, local: LocalView) -> Refusal | None:
     if not to or to == local.member_id:
         return None
     if not local.member_id:
-        return Refusal(RefusalCode.NOT_READY, "this member has not been told its id yet: try again")
+        return Refusal(
+            RefusalCode.NOT_READY, "the contacted member is still joining and has no member id yet: try again"
+        )
     if local.bootstrap_id == RESTORED_BOOTSTRAP_ID and to not in (*local.members, *local.removed):
-        why = "the two members come from different restores: give all the same backup, --initial-cluster and token"
+        why = (
+            "the two members come from different restores: restore all members from the same backup, with the same "
+            "--initial-cluster and cluster token"
+        )
         return Refusal(RefusalCode.OTHER_NAME, why)
     return Refusal(
         RefusalCode.OTHER_NAME,
-        f"member {to:x} was called, but this is member {local.member_id:x}: correct the peer URLs, see "
+        f"a connection meant for member {to:x} reached member {local.member_id:x}: {matched_texts.CORRECT_PEER_URLS} "
         "'coord member list' and 'coord member update'",
     )
 
@@ -354,11 +380,11 @@ def _check_sender(hello: Hello, local: LocalView, responder: Responder | None) -
         return _same_name(member)
     if member in local.removed and member not in local.outgoing:
         is_added = bool(_members_at(hello, local))
-        start = "start it with --initial-cluster-state existing" if is_added else "add it with 'coord member add'"
+        start = "start it with --initial-cluster-state existing" if is_added else f"{matched_texts.ADD_IT}'"
         return Refusal(
             RefusalCode.REMOVED,
-            f"member {member:x} was removed from the cluster, and its id never returns: stop it; to use the host "
-            f"again, move its --data-dir aside and {start}",
+            f"member {member:x} was removed from the cluster, and its id cannot be reused: "
+            f"{matched_texts.STOP_TO_REUSE_HOST}, move its --data-dir aside and {start}",
         )
     # Accept an unknown member if it has this cluster's id: this node may lag and not know recently added members, one
     # of which may be the leader. The cluster id rules out misconfiguration, but only TLS keeps impostors out: see
@@ -367,8 +393,9 @@ def _check_sender(hello: Hello, local: LocalView, responder: Responder | None) -
     if local.members and member not in local.members and not is_vouched_for:
         return Refusal(
             RefusalCode.UNKNOWN_MEMBER,
-            f"member {member:x} is not known here, which passes if it was just added: else add it with "
-            "'coord member add', move its --data-dir aside, and start it with --initial-cluster-state existing",
+            f"member {member:x} is not in the contacted member's list of members. If it was just added, this resolves "
+            f"itself; else {matched_texts.ADD_IT}', move its --data-dir aside, and start it with "
+            "--initial-cluster-state existing",
         )
     boot_id = boot_id_of(hello)
     is_rejoining = hello.evidence is not None and hello.evidence.is_rejoining
@@ -386,8 +413,9 @@ def _check_sender(hello: Hello, local: LocalView, responder: Responder | None) -
         # refused. Only committed entries are checked, because uncommitted ones may legitimately be truncated.
         return Refusal(
             RefusalCode.LOST_ENTRIES,
-            f"the log of member {member:x} ends at {hello.last_index}, below what it acknowledged or in an earlier "
-            f"term: its disk was rolled back to an older copy; {_rejoin_remedy(member, hello.evidence)}",
+            f"the log of member {member:x} ends at index {hello.last_index}, which is below an entry that it "
+            "acknowledged or in an earlier term: its disk was rolled back to an older copy; "
+            f"{_rejoin_remedy(member, hello.evidence)}",
         )
     return None
 
@@ -405,8 +433,8 @@ def _not_the_responder(hello: Hello, responder: Responder) -> Refusal:
     # Send `EARLIER_START` only to releases that know it. A clone that runs an older release would not stop on that
     # code.
     if is_earlier and numbers_of(hello.release.name) >= (0, 5):
-        late = "this hello is of an earlier start, and only late if that has ended"
-        return Refusal(RefusalCode.EARLIER_START, f"{late}; else {clone_error(member, responder)}")
+        late = "this handshake comes from an earlier start of the member, which is harmless if that process has exited"
+        return Refusal(RefusalCode.EARLIER_START, f"{late}; otherwise {clone_error(member, responder)}")
     return Refusal(RefusalCode.COPIED, clone_error(member, responder))
 
 
@@ -417,9 +445,10 @@ def _check_history(member: int, boot_id: BootId, evidence: RollbackEvidence | No
         term, index = evidence.held
         return Refusal(
             RefusalCode.OTHER_INCARNATION,
-            f"member {member:x} has committed entry {index} of term {term}, and the others went on without it: their "
-            "disks were rolled back to older copies, and no member that knew of the entry was up. Keep a copy of its "
-            f"--data-dir, because nothing else has the lost writes; then {_REMEDY.format(member)}",
+            f"member {member:x} has committed entry {index} of term {term}, but the other members continued without "
+            "that entry: their disks were rolled back to older copies while no member that had the entry was running. "
+            f"Keep a copy of the --data-dir of member {member:x}, because it is the only copy of the lost writes; "
+            f"then {_REMEDY.format(member)}",
         )
     if boot_id[0] in local.rolled_back.get(member, ()):
         # This incarnation is known to be rolled back, so refuse it until the member takes a new one. If it were
@@ -445,8 +474,8 @@ def _check_history(member: int, boot_id: BootId, evidence: RollbackEvidence | No
 def _rejoining(member: int) -> Refusal:
     return Refusal(
         RefusalCode.RETURNING,
-        f"the data directory of member {member:x} was rolled back to an older copy; it recovers by itself "
-        "once the other members have a leader that has published it again",
+        f"the data directory of member {member:x} was rolled back to an older copy; the member recovers automatically "
+        "once the other members have a leader that has registered it again",
     )
 
 
@@ -466,22 +495,25 @@ def _check_boot_id(member: int, boot_id: BootId, evidence: RollbackEvidence | No
     if boot_id[0] != expected and expected not in former and not _was_published_since(evidence, local):
         return Refusal(
             RefusalCode.OTHER_INCARNATION,
-            f"member {member:x} is known with another data directory: this one is new, restored, or another member's. "
-            f"Give it its own --data-dir back; if that is lost, {_REMEDY.format(member)}",
+            f"the cluster knows member {member:x} with {ANOTHER_DIRECTORY}: the one that it uses now is new, "
+            "restored, or another member's. Start it with its original --data-dir; if that is lost, "
+            f"{_REMEDY.format(member)}",
         )
     if boot_id[0] != known[0]:
         return None
     if boot_id[1] < known[1]:
         return Refusal(
             RefusalCode.OLD_BOOT,
-            f"the data directory of member {member:x} was rolled back to an older copy: this is its start "
-            f"{boot_id[1]}, and start {known[1]} has been seen; {_rejoin_remedy(member, evidence)}",
+            f"the data directory of member {member:x} was rolled back to an older copy: the directory counts this as "
+            f"start number {boot_id[1]}, but the cluster has already seen start number {known[1]}; "
+            f"{_rejoin_remedy(member, evidence)}",
         )
     if boot_id[1] == known[1] and boot_id[2] != known[2]:
         return Refusal(
             RefusalCode.OLD_BOOT,
-            f"the data directory of member {member:x} was rolled back to an older copy: its start {boot_id[1]} "
-            f"has been seen before, in another process; {_rejoin_remedy(member, evidence)}",
+            f"the data directory of member {member:x} was rolled back to an older copy: the directory counts this as "
+            f"start number {boot_id[1]}, but an earlier process already used that number; "
+            f"{_rejoin_remedy(member, evidence)}",
         )
     return None
 
@@ -511,20 +543,20 @@ def _check_joiner(hello: Hello, local: LocalView) -> int | Refusal:
     The member is looked up by the peer URLs in the hello.
     """
     if not local.cluster_id:
-        return Refusal(RefusalCode.NOT_READY, "this member has no cluster yet: try again")
+        return Refusal(RefusalCode.NOT_READY, "the contacted member has not created or joined a cluster yet: try again")
     waiting = _members_at(hello, local)
     if not waiting:
         return Refusal(
             RefusalCode.NOT_ADDED,
-            f"no member of the cluster has the peer URL {', '.join(hello.peer_urls)}: add it with "
-            f"'coord member add NAME --peer-urls={','.join(hello.peer_urls)}'",
+            f"no member of the cluster has the peer URL {', '.join(hello.peer_urls)}: {matched_texts.ADD_IT} NAME "
+            f"--peer-urls={','.join(hello.peer_urls)}'",
         )
     row = waiting[0]
     if row.incarnation not in (0, hello.incarnation):
         return Refusal(
             RefusalCode.ALREADY_JOINED,
-            f"member {row.id:x} at {', '.join(row.peer_urls)} has joined with another data directory: give it that "
-            f"--data-dir back; if it is lost, {_REMEDY.format(row.id)}",
+            f"member {row.id:x} at {', '.join(row.peer_urls)} has already joined with {ANOTHER_DIRECTORY}: start it "
+            f"with that --data-dir; if that is lost, {_REMEDY.format(row.id)}",
         )
     return row.id
 
@@ -538,6 +570,6 @@ def _members_at(hello: Hello, local: LocalView) -> list[Member]:
 def _same_name(member: int) -> Refusal:
     return Refusal(
         RefusalCode.SAME_NAME,
-        f"both sides are member {member:x}: a peer URL leads back to its own member, or a data directory was copied; "
-        "each member needs its own --name, peer URLs and --data-dir",
+        f"both ends of the connection are member {member:x}: a peer URL leads back to the member itself, or a data "
+        "directory was copied; each member needs its own --name, peer URLs and --data-dir",
     )

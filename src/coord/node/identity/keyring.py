@@ -9,12 +9,17 @@ list if it already trusts the sender's key.
 from __future__ import annotations
 
 from collections.abc import Callable
+from typing import Final
 
 from attrs import define
 
 from coord.node.identity.hello_check import LocalView
 from coord.protocol.peer.hello import Hello, Purpose, Refusal, RefusalCode, Welcome
 from coord.protocol.peer.member_keys import MemberKeys
+
+_NO_CERTIFICATE: Final = "no certificate"
+"""Do not reword this. A refusal is logged without a `reason_code`, so `coord explain` recognizes a problem with the TLS
+settings by these words: see `observe/explain/old_texts.py`."""
 
 
 @define(eq=False)
@@ -120,11 +125,11 @@ class Keyring:
 
 def unknown_key(who: str, key: bytes) -> Refusal:
     """Return the refusal for a process that calls or answers as a member, and lacks that member's key."""
-    shown = f"the key {key.hex()[:16]}" if key else "no certificate"
+    shown = f"the key {key.hex()[:16]}" if key else _NO_CERTIFICATE
     return Refusal(
         RefusalCode.UNKNOWN_KEY,
-        f"{who or 'a member'} shows {shown}, which is not registered for it here. If it has joined lately, this passes "
-        "when a member that both know is up; else, only if you are sure that it is a member, copy members.keys from it "
-        "to this host, and restart this node. If it has lost its key, replace it with 'coord invite --replace'. If it "
-        "is no member, block its address",
+        f"{who or 'a member'} presented {shown}, and this node accepts only the key that is registered for that "
+        "member. If it joined recently, this resolves itself once a member that both know is running; otherwise, only "
+        "if you are sure that it is a member, copy members.keys from it to this host, and restart this node. If it "
+        "has lost its key, replace it with 'coord invite --replace'. If it is not a member, block its address",
     )

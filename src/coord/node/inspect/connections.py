@@ -168,10 +168,10 @@ class Connections(Part):
 
 def _check_choice(user: str, address: str) -> None:
     if not user and not address:
-        raise InvalidArgument("coord: name the user or the address of the clients to close")
+        raise InvalidArgument("coord: specify the user or the address whose connections should be closed")
 
 
 def _parse(column: str, limit: int) -> tuple[str, int]:
     if column and column not in ORDERS:
-        raise InvalidArgument(f"coord: connections have no such column: sort by one of {', '.join(ORDERS)}")
+        raise InvalidArgument(f"coord: cannot sort connections by this column: it must be one of {', '.join(ORDERS)}")
     return column or "requests", min(limit or LISTED_MAX, LISTED_MAX)

@@ -81,22 +81,22 @@ def judge(own_name: str, members: Sequence[Heard], configuration: Configuration,
     reached = {one.member for one in members if one.is_reachable} - configuration.blank
     may_fail = _spare(configuration, working)
     troubles = [f"{one.name} {problem}" for one in members if (problem := judged[one.member].problem)]
-    troubles += [f"the alarm {alarm} is on" for alarm in sorted(alarms)]
+    troubles += [f"the {alarm} alarm is active" for alarm in sorted(alarms)]
     if any(text.startswith(Kind.SPLIT_BRAIN) for report in reports.values() for text in report.warnings):
         troubles.append(Kind.SPLIT_BRAIN)
     if not configuration.voters:
         state = UNAVAILABLE
-        summary = f"Not joined: {own_name} waits for the leader"
+        summary = f"Not joined: {own_name} is waiting for the leader"
     elif may_fail < 0 and _spare(configuration, reached) < 0:
         voters = configuration.all_voters
         state = UNAVAILABLE
-        summary = f"No quorum: {own_name} reaches {len(reached & voters)} of {len(voters)} voters"
+        summary = f"No quorum: {own_name} can reach only {len(reached & voters)} of {len(voters)} voters"
     elif not leader:
         # Claim that an election is under way only if a quorum has reported. The members that gave no report may still
         # have a leader, in which case a candidate's pre-vote elects nobody.
         has_candidate = any(report.role == "candidate" for report in reports.values())
         is_electing = has_candidate and _spare(configuration, set(reports)) >= 0
-        why = "an election is under way" if is_electing else f"{own_name} hears none"
+        why = "an election is under way" if is_electing else f"{own_name} has not heard from one"
         state = UNAVAILABLE
         summary = f"No leader: {why}"
     elif may_fail < 0 or "CORRUPT" in alarms:
@@ -104,10 +104,10 @@ def judge(own_name: str, members: Sequence[Heard], configuration: Configuration,
         summary = f"Unavailable: {', '.join(troubles)}"
     elif troubles:
         state = DEGRADED
-        summary = f"Degraded: {', '.join(troubles)}; {_may_fail(may_fail, 'other')}"
+        summary = f"Degraded: {', '.join(troubles)}; {_tolerance(may_fail, is_degraded=True)}"
     else:
         state = HEALTHY
-        summary = f"Healthy{':' if may_fail else ', but'} {_may_fail(may_fail, '')}"
+        summary = f"Healthy{':' if may_fail else ', but'} {_tolerance(may_fail, is_degraded=False)}"
     return Health(state, summary, may_fail, judged)
 
 
@@ -115,10 +115,11 @@ def _spare(configuration: Configuration, members: set[int]) -> int:
     return min(len(side & members) - (len(side) // 2 + 1) for side in configuration.sides())
 
 
-def _may_fail(count: int, other: str) -> str:
+def _tolerance(count: int, *, is_degraded: bool) -> str:
     if not count:
-        return " ".join(filter(None, ("no", other, "member may fail")))
-    return f"{_NUMBERS[count] if count < len(_NUMBERS) else count} more member{'s' if count > 1 else ''} may fail"
+        return f"the cluster cannot tolerate {'another' if is_degraded else 'any'} member failure"
+    number = _NUMBERS[count] if count < len(_NUMBERS) else count
+    return f"the cluster can tolerate {number}{' more' if is_degraded else ''} member failure{'s' if count > 1 else ''}"
 
 
 def _role(one: Heard, leader: int, configuration: Configuration) -> str:

@@ -51,7 +51,10 @@ _PAGES_MAX: Final = 16 + SAVED_PROCESSES_MAX
 earlier process needs an extra page."""
 _LINE_WORK: Final = 4
 _OF_USERS: Final = re.compile("|".join(user_incidents.EVENTS).encode())
-_ONLY_OWN: Final = "You see only your losses, and what quotas and limits did to you. The role root sees all."
+_ONLY_OWN: Final = (
+    "You see only your own lost locks and leases, and the quotas and limits that affected you. Users with the role "
+    "root see all incidents."
+)
 
 
 @define
@@ -112,7 +115,9 @@ class Incidents:
         """Answer a request, whose arguments and permissions have been checked."""
         limit = min(limit or INCIDENTS_MAX, INCIDENTS_MAX)
         if about not in SUBJECTS:
-            raise errors.InvalidArgument(f"coord: incidents are asked about one of {', '.join(SUBJECTS)}")
+            raise errors.InvalidArgument(
+                f"coord: the subject of an incident query must be one of {', '.join(SUBJECTS)}"
+            )
         question = Question(about, name.decode("utf-8", "backslashreplace")) if name else None
         answer = partial(self._answer, request.sink.login.name, limit, has_evidence, question)
         if not self._awaited and self.clock() - self._fetched_at >= FRESH_S:
@@ -214,7 +219,7 @@ class Incidents:
             # Say that newer events have not been searched yet. A user who has just lost a lock asks only once, and must
             # not conclude that the cluster knows nothing about it.
             wait_s = max(1, ceil(self._next_search_at - self.clock()))
-            unseen.append(f"The newest events are not read yet. Ask again in {wait_s} s.")
+            unseen.append(f"The newest events have not been read yet. Try again in {wait_s} s.")
         found, omitted = yield from user_incidents.own_incidents(self._read, viewer, SliceBudget().should_yield)
         rows = [_to_wire(one, has_evidence) for one in found[-limit:]]
         return encode([rows, len(found) > limit, sorted(self._silent.values()), [*unseen, *self._unseen, *omitted]])

@@ -14,6 +14,7 @@ from typing import Any, Final
 
 from attrs import define, field
 
+from coord import matched_texts
 from coord.errors import ApiError, DecodeError
 from coord.node.core.ports import Sink
 from coord.node.core.request import Request
@@ -179,12 +180,15 @@ class Overview:
     def _warnings(self, report: Report, asked_ms: int) -> list[str]:
         # The report was created some time between our request and now. Only a timestamp outside that interval counts as
         # skew, so that a slow answer is never mistaken for a wrong clock.
-        skew_ms, side = max((report.now_ms - self._now_ms(), "ahead of"), (asked_ms - report.now_ms, "behind"))
+        skew_ms, side = max(
+            (report.now_ms - self._now_ms(), matched_texts.CLOCK_AHEAD),
+            (asked_ms - report.now_ms, matched_texts.CLOCK_BEHIND),
+        )
         if skew_ms <= _CLOCK_SKEW_MS_MAX:
             return report.warnings
-        # Clients parse this text, so keep its wording: see `client/recipes/workers/once/clock_skew.py`.
-        skew = f"its clock is {skew_ms / 1000:.0f} s {side} that of {self.node.name}"
-        return [*report.warnings, f"{skew}, so the times of revisions may be wrong"]
+        # Clients also parse the number and its unit: see `client/recipes/workers/once/clock_skew.py`.
+        skew = f"{matched_texts.CLOCK_IS}{skew_ms / 1000:.0f} s {side} that of {self.node.name}"
+        return [*report.warnings, f"{skew}, so the timestamps of revisions may be wrong"]
 
     def _round_trips(self, member: int, measured: RoundTrips, members: list[Heard]) -> list[Any]:
         own = measured.get(member, {})

@@ -73,7 +73,7 @@ def read_report(items: Any) -> Report:
         items = [*items, *map(Report._field_defaults.get, Report._fields[len(items) :])]
     report = Report(*read_fields("a report", items, _REPORT))
     if not all(type(text) is str for text in report.warnings):
-        raise DecodeError("the warnings of a report must be texts")
+        raise DecodeError("the warnings in a member's status report must be strings")
     return report._replace(
         alarms=[read_fields("an alarm", row, _ALARM) for row in report.alarms],
         followers=[Follower(*read_fields("a follower", row, _FOLLOWER)) for row in report.followers],

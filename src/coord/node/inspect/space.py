@@ -103,6 +103,8 @@ class Space:
                     largest = [row.to_wire() for row in rows.largest]
                     return encode([rows.total.to_wire(), largest, rows.count - len(largest)])
                 yield
-            raise Unavailable("coord: a compaction could wait no longer for this count: ask again")
+            raise Unavailable(
+                "coord: counting the space usage was aborted because it was delaying a compaction: try again"
+            )
         finally:
             view.close()

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from coord import __version__, errors
+from coord import __version__, errors, matched_texts
 from coord.errors import ApiError, Unavailable
 from coord.node.core.states import TABLE, Check, State
 from coord.node.node import Node
@@ -72,13 +72,16 @@ def _corrupt_remedy(node: Node) -> str:
     names = [
         row.name or f"{member:x}" for member, row in sorted(members.items()) if (member, AlarmType.CORRUPT) in alarms
     ]
-    disarm = "run 'coord alarm disarm'"
+    disarm = "'coord alarm disarm'"
     if not names:
-        return f"the member that differed is gone: {disarm}"
+        return f"the member whose data differed is no longer in the cluster: run {disarm}"
     if len(names) * 2 < len(members):
-        return f"{', '.join(names)} differs from the others: replace it, then {disarm}"
-    remedy = f"find out which is right, replace the others, then {disarm}"
-    return f"{', '.join(names)} differ, and no majority agrees: {remedy}"
+        return (
+            f"{', '.join(names)} has different data than the other members: {matched_texts.REPLACE_IT_THEN_RUN} "
+            f"{disarm}"
+        )
+    remedy = f"find out which member has the correct data, {matched_texts.REPLACE_OTHERS_THEN_RUN} {disarm}"
+    return f"{', '.join(names)} have different data, and no majority agrees: {remedy}"
 
 
 def why_stalled(node: Node, stall_s: float) -> dict[str, object]:

@@ -65,7 +65,7 @@ class Rejoin(Part):
         self._members = self.machine.members
         self.raft.on_evidence(0, RollbackEvidence(self.env.directory.history.committed))
         if self.is_rejoining:
-            self.why = "its disk was rolled back to an older copy before this start"
+            self.why = "its disk was rolled back to an older copy before this process started"
         self.schedule.second.add(lambda: self.check(self.clock()))
 
     @property

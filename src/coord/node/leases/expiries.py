@@ -28,7 +28,7 @@ from coord.mvcc.sessions.lock_rules import is_of_etcd_client, obstacles
 from coord.mvcc.sessions.locks import LockId, LockQueue, Locks
 from coord.mvcc.sessions.owners import owned_by
 from coord.mvcc.slicing import SliceBudget, run, slice_keys
-from coord.node.core.line_rates import LineRates
+from coord.node.core.line_rates import WITHOUT_LOCKS, LineRates
 from coord.node.core.ports import Log
 from coord.node.leases.losses import Losses
 from coord.protocol.locks import contender_key, prefix_of
@@ -183,7 +183,7 @@ class ExpiryLog:
         # Rate-limit leases without locks separately, so that keys that are meant to expire cannot crowd out the lines
         # about lost locks.
         first = next((one for one in ended if one.losses.names), ended[0])
-        kind = event if first.losses.names else f"{event} without locks"
+        kind = event if first.losses.names else f"{event}{WITHOUT_LOCKS}"
         holder = first.holder or Holder("", "", "", 0)
         return self.rates.admits(kind, holder.user, holder.name, holder.address, (first.lease, *first.losses.names[:1]))
 

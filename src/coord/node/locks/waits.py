@@ -35,7 +35,7 @@ from coord.protocol.ops import Method
 from coord.types import prefix_end
 
 _OWNED: Final = LockState.OWNED
-_GONE: Final = ApiError("the connection has gone")
+_GONE: Final = ApiError("the connection was closed")
 
 
 @define(eq=False, repr=False)
@@ -220,7 +220,10 @@ class LockWaits(Part):
             if (queue := waiter.queue or self._join(waiter, waiter.rivals[0])) is not None:
                 is_complete = queue.scan(self.machine.locks)
                 if queue.key_count > LOCK_CONTENDERS_MAX:
-                    raise ResourceExhausted(f"coord: more than {LOCK_CONTENDERS_MAX} keys contend for this name")
+                    raise ResourceExhausted(
+                        "coord: this lock or election has too many holders and waiters: the limit is "
+                        f"{LOCK_CONTENDERS_MAX} keys"
+                    )
                 if not is_complete:
                     self.due[waiter] = None
                     return

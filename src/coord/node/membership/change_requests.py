@@ -18,7 +18,7 @@ from coord.node.membership.conf_change import NotLeader
 from coord.node.membership.membership import Done
 from coord.node.peers.leader_proxy import LeaderProxy
 
-_TIMED_OUT = OutcomeUnknown("etcdserver: request timed out: the change may still happen")
+_TIMED_OUT = OutcomeUnknown("etcdserver: request timed out: the change may still take effect")
 
 
 @define(eq=False, repr=False)

@@ -12,6 +12,7 @@ from typing import Any, Final, NamedTuple
 
 from attrs import evolve, frozen
 
+from coord import matched_texts
 from coord.config.addresses import parse_url
 from coord.errors import ApiError, Code, FailedPrecondition, InvalidArgument, NotFound, Unavailable
 from coord.limits import LEARNER_LAG_ENTRIES_MAX, LEARNERS_MAX, PEER_URLS_MAX
@@ -50,13 +51,13 @@ def bad_transferee(why: str = "") -> ApiError:
 
 def describe_stuck(members: Sequence[Member]) -> str:
     """Return the message for members that answer heartbeats but accept no entries, and so do not help a quorum."""
-    return f"{_names(members)} cannot take entries now; see 'coord top'"
+    return f"{_names(members)} cannot accept log entries at the moment; see 'coord top'"
 
 
 def transfer_failed(leader_id: int) -> ApiError:
     """Return the error for a leadership transfer that failed. `leader_id` is the current leader, or 0."""
     text = "etcdserver: request timed out, leader transfer took too long"
-    return Unavailable(f"{text}: member {leader_id:x} leads" if leader_id else text, code=Code.UNAVAILABLE)
+    return Unavailable(f"{text}: member {leader_id:x} is the leader" if leader_id else text, code=Code.UNAVAILABLE)
 
 
 def _not_found() -> ApiError:
@@ -119,7 +120,7 @@ def add(view: View, peer_urls: Sequence[Any], is_learner: bool, new_id: Callable
     # A learner may be added while a minority of voters is unreachable. A learner does not affect the quorum, and its
     # later promotion adds a reachable voter, which cannot cost the quorum either.
     if missing and (not is_learner or 2 * len(missing) >= len(view.voters)):
-        remedy = "remove a dead member before adding another, but wait for a member that will return"
+        remedy = f"{matched_texts.REMOVE_DEAD_MEMBER}, but if the member will come back, wait for it instead"
         raise unhealthy(f"{_names(missing)} cannot be reached; {remedy}")
     _check_unused(membership, urls, 0)
     if sum(member.is_learner for member in membership.members) >= LEARNERS_MAX:
@@ -139,7 +140,9 @@ def remove(view: View, ids: Sequence[int]) -> Membership:
         _check_started(staying)
         heard = sum(voter.id in view.active for voter in staying)
         if heard < len(staying) // 2 + 1:
-            raise unhealthy(f"of the {len(staying)} voters that would stay only {heard} can be reached")
+            raise unhealthy(
+                f"only {heard} of the {len(staying)} voters that would remain can be reached, which is not a quorum"
+            )
         stuck = [voter for voter in staying if voter.id in view.stuck]
         if heard - len(stuck) < len(staying) // 2 + 1:
             raise unhealthy(describe_stuck(stuck))
@@ -206,9 +209,11 @@ def register_key(view: View, member_id: int, key: bytes) -> Membership:
     check_fingerprint(key)
     member = view.get(member_id)
     if member.incarnation and member.key not in (b"", key):
-        raise FailedPrecondition(f"coord: {_names([member])} has another key already")
+        raise FailedPrecondition(f"coord: {_names([member])} already has a different host key registered")
     if holders := [one for one in view.membership.members if one.key == key and one is not member]:
-        raise FailedPrecondition(f"coord: this is the key of {_names(holders)}: each host needs its own")
+        raise FailedPrecondition(
+            f"coord: this host key is already registered for {_names(holders)}: each host needs its own key"
+        )
     return _replaced(view.membership, evolve(member, key=key))
 
 
@@ -218,7 +223,9 @@ def require_keys(membership: Membership) -> Membership:
     Raises `FailedPrecondition` if that would lock out a member that has joined but has no key yet.
     """
     if missing := [one for one in membership.members if one.incarnation and not one.key]:
-        raise FailedPrecondition(f"coord: no key is registered yet for {_names(missing)}")
+        raise FailedPrecondition(
+            f"coord: cannot require registered keys, because no host key is registered yet for {_names(missing)}"
+        )
     return evolve(membership, requires_keys=True)
 
 

@@ -342,7 +342,7 @@ class MembershipManager(Part):
             return changed, lambda: [self.listing.to_wire(member), self._members()]
         if method == Method.MEMBER_REMOVE:
             if not arguments[0] or not all(type(item) is int for item in arguments[0]):
-                raise InvalidArgument("coord: member-remove needs the ids of members")
+                raise InvalidArgument("coord: member-remove requires a list of one or more member ids")
             return conf_change.remove(view, arguments[0]), self._members
         if method == Method.MEMBER_UPDATE:
             return conf_change.update(view, arguments[0], arguments[1]), self._members
@@ -379,7 +379,7 @@ class MembershipManager(Part):
         """
         heard = self._view(changed)
         staying = [voter.id for voter in heard.voters if voter.id in heard.active]
-        failed = conf_change.unhealthy("no other voter can take the lead over")
+        failed = conf_change.unhealthy("the leader cannot be removed, because no other voter can take over leadership")
 
         def ended(leader_id: int) -> None:
             done(conf_change.NotLeader() if leader_id else failed)
@@ -397,7 +397,7 @@ class MembershipManager(Part):
             self._pending = None
             self._is_dirty = True
             if pending.done is not None:
-                pending.done(OutcomeUnknown("etcdserver: leader changed: the change may still happen"))
+                pending.done(OutcomeUnknown("etcdserver: leader changed: the change may still take effect"))
 
     def _propose(self, membership: Membership, done: Done | None = None, answer: Callable[[], Any] = list) -> bool:
         proposal = self.raft.propose_configuration(encode_members(membership.at_version(self.machine.version)))

@@ -117,24 +117,24 @@ class Upgrade(Part):
             elif found.is_equal and AUTH_RESET.is_on(version):
                 self._propose(version, done, found.index * _WRITES_PER_ENTRY_MAX)
             elif found.is_equal:
-                remedy = f"install coord {RELEASES[AUTH_RESET.since]} on all, then run 'coord upgrade finish'"
-                done(_refused(version, f"the members differ in what deleted users have left: {remedy}"))
+                remedy = f"install coord {RELEASES[AUTH_RESET.since]} on all members, then run 'coord upgrade finish'"
+                done(_refused(version, f"the members hold different leftover data from deleted users: {remedy}"))
             elif found.differ:
-                done(_refused(version, f"the members' states differ at index {found.index}: {names}"))
+                done(_refused(version, f"the members' data differs at log index {found.index}: {names}"))
             else:
-                done(_refused(version, f"some members have not reported their state: {names}; try again"))
+                done(_refused(version, f"some members have not reported the hash of their data: {names}; try again"))
 
         if not self.is_leading():
             done(NotLeader())
         elif version not in RELEASES:
             known = ", ".join(f"{number} (coord {release})" for number, release in RELEASES.items())
-            done(_refused(version, f"this release knows {known}"))
+            done(_refused(version, f"this release supports only the versions {known}"))
         elif not USERS.is_on(version) and not self.machine.auth.is_empty:
-            older = f"coord {RELEASES[version]} has no users, and would let everybody in"
+            older = f"coord {RELEASES[version]} has no authentication, and would give every client full access"
             remedy = "only if you accept that, take a backup, run 'coord auth disable', and delete all users and roles"
             done(_refused(version, f"{older}: {remedy}"))
         elif not self.machine.imports.fit(version):
-            done(_refused(version, "an import is under way; try again when it has ended"))
+            done(_refused(version, "an import is in progress; try again when it has finished"))
         elif version > self.machine.version and not self._behind(version):
             self.compare(compared)
         else:
@@ -150,7 +150,7 @@ class Upgrade(Part):
         elif self.propose(encode_version(version, auth_revision)):
             self._waiting.append((version, done))
         else:
-            done(_refused(version, "the leader takes no entries now; try again"))
+            done(_refused(version, "the leader is not accepting writes at the moment; try again"))
 
     def rises_in_s(self) -> int:
         """Return the seconds until this leader raises the version automatically, or `NOT_BY_ITSELF` if it will not."""
@@ -177,12 +177,12 @@ class Upgrade(Part):
         """
         if feature.is_on(self.machine.version):
             return None
-        text = f"coord: {what} need all members to run coord {RELEASES[feature.since]}"
+        text = f"coord: {what} require all members to run coord {RELEASES[feature.since]}"
         if self.is_beginning:
             # This newly created cluster is about to raise its cluster version, which may enable the missing feature. So
             # answer `Unavailable`, which clients retry automatically.
-            return Unavailable(f"{text}, and some have not come yet")
-        return FailedPrecondition(f"{text}: then run 'coord upgrade finish'")
+            return Unavailable(f"{text}, and some members of this new cluster have not connected yet")
+        return FailedPrecondition(f"{text}: once they do, run 'coord upgrade finish'")
 
     def _behind(self, version: int) -> list[str]:
         """Return a message for each member that is unreachable or whose release does not know `version`."""
@@ -329,4 +329,4 @@ class Upgrade(Part):
 
 
 def _refused(version: int, why: str) -> FailedPrecondition:
-    return FailedPrecondition(f"coord: cluster version {version} is not possible now: {why}")
+    return FailedPrecondition(f"coord: cannot change the cluster version to {version}: {why}")

@@ -30,12 +30,14 @@ TIMEOUT_S: Final = 0.5
 refreshes every second."""
 NO_LINK: Final = "it cannot be reached"
 NO_ANSWER: Final = "it has not answered in time"
+"""Do not reword these two. They reach clients as the reason why a member is missing from an answer, and
+`node/inspect/overview.py` compares them to tell an unreachable member from one that has refused."""
 OLDER_RELEASE: Final = "it runs an older release"
 
 _SMALL_BYTES: Final = 4096
 """An answer of up to this size is sent even on a congested link. It is too small to delay anything, and operators need
 these answers most during an overload."""
-_BUSY: Final = errors.Unavailable("its link is busy")
+_BUSY: Final = errors.Unavailable("its peer connection is congested")
 _TOO_LARGE: Final = errors.Unavailable("its answer is too large")
 
 

@@ -81,9 +81,11 @@ class KeyMonitor(Part):
         dialed = self.peers.replicators.values()
         names = [one.name or f"{one.member:x}" for one in dialed if one.refused_with is RefusalCode.UNKNOWN_KEY]
         if self.clock() - self._called_at < _WARN_S:
-            names.append(f"a caller at {self._caller}")
+            names.append(f"a peer at {self._caller}")
         if names:
             listed = ", ".join(sorted(names))
-            self.warnings[_WARNING] = f"links with {listed} are refused for an unregistered key: see 'coord explain'"
+            self.warnings[_WARNING] = (
+                f"peer connections with {listed} are refused because a host key is not registered: see 'coord explain'"
+            )
         else:
             self.warnings.pop(_WARNING, None)

@@ -11,7 +11,7 @@ from typing import Final
 
 from attrs import define, field
 
-from coord import errors
+from coord import errors, matched_texts
 from coord.codec import decode, uint
 from coord.errors import ApiError, OutcomeUnknown, Unimplemented
 from coord.limits import READ_SMALL_BYTES, READS_PENDING_MAX
@@ -31,8 +31,8 @@ IDEMPOTENT: Final = methods_with(Trait.TO_LEADER)
 
 _IS_ERROR: Final = 0x84
 
-_LOST = OutcomeUnknown("etcdserver: the link to the leader broke: the change may still happen")
-_TIMED_OUT = OutcomeUnknown("etcdserver: request timed out: the change may still happen")
+_LOST = OutcomeUnknown(f"etcdserver: {matched_texts.LINK_BROKE}: the change may still take effect")
+_TIMED_OUT = OutcomeUnknown("etcdserver: request timed out: the change may still take effect")
 
 
 @define(eq=False)
@@ -189,7 +189,17 @@ class LeaderProxy(Part):
         if not self.is_leader:
             self._reject(call)
         elif call.method not in IDEMPOTENT and call.method not in CLUSTER_CHANGES:
-            self._answer(call, reply_error(call.id, 0, Unimplemented(f"no member calls method {call.method}")))
+            self._answer(
+                call,
+                reply_error(
+                    call.id,
+                    0,
+                    Unimplemented(
+                        f"{matched_texts.UNKNOWN_METHOD}{call.method} in the leader's release of coord: the leader "
+                        "probably runs an older release than this request requires"
+                    ),
+                ),
+            )
         else:
             serve_call(call, self.serve, self._answer)
 

@@ -42,6 +42,11 @@ connection and then reset it, so that another dial is needed to see the refusal.
 STABLE_LINK_S: Final = 0.25
 """If a link stayed up for at least this long, it is redialed immediately when it drops. Links that drop sooner are
 redialed with a backoff, because they may keep failing."""
+NO_LONGER_A_MEMBER: Final = "no longer a member"
+_NODE_STOPS: Final = "the node stops"
+_NODE_FAILED: Final = "the node has failed"
+"""Do not reword these three close reasons. The other member logs them without a `reason_code`, so `coord explain`
+compares them whole: see `observe/explain/old_texts.py`."""
 _MESSAGE_BYTES: Final = 64
 _ITEM_BYTES: Final = PEER_FRAME_BYTES // CBOR_ITEMS_MAX
 """The frame size charged for each byte of a call's arguments. Every byte can be a separate CBOR item, and the receiver
@@ -246,8 +251,8 @@ class Replicator:
         The other member logs it, so the reason is recorded even if this process's own log is lost.
         """
         if self.scope.cancel_called:
-            return "no longer a member"
-        return "the node stops" if self._owner.is_stopping else "the node has failed"
+            return NO_LONGER_A_MEMBER
+        return _NODE_STOPS if self._owner.is_stopping else _NODE_FAILED
 
     def _note_failure(self, error: LinkFailed) -> None:
         now = self._owner.clock()
@@ -284,7 +289,7 @@ async def _end_of(link: Link) -> LinkClosed:
         await link.recv_many()
     except LinkClosed as end:
         return end
-    reason = "answers go on the other link"
+    reason = "unexpected message: a member must send its replies on the connection that it opened"
     link.close(CLOSE_PROTOCOL_ERROR, reason)
     return LinkClosed(CLOSE_PROTOCOL_ERROR, reason, LinkEnd.MISUSED)
 

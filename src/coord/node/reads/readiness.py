@@ -12,7 +12,7 @@ from math import inf
 
 from attrs import define, field
 
-from coord import errors
+from coord import errors, matched_texts
 from coord.errors import ApiError, Unavailable
 from coord.node.core.context import Part
 from coord.node.reads.apply_lag import ApplyLag, Progress
@@ -155,14 +155,18 @@ class Readiness(Part):
         if not self.leader_id() or self.is_cut_off:
             return None
         if self._is_log_stuck or self.disk.is_log_hung:
-            return errors.not_current(f"{self.name} cannot write its log: {self.disk.problem()}")
+            return errors.not_current(f"{self.name} cannot write its Raft log: {self.disk.problem()}")
         if not self.is_behind:
             return None
         progress = self._lag.progress
         confirmed = self._lag.confirmed_index
         has_entries = progress.committed > progress.applied
-        cause = self.disk.problem() or ("it applies too slowly" if has_entries else "it waits for the leader's data")
-        return errors.not_current(f"{self.name} has applied {progress.applied} of {confirmed} entries: {cause}")
+        cause = self.disk.problem() or (
+            "it is applying entries too slowly" if has_entries else "it waits for the leader's data"
+        )
+        return errors.not_current(
+            f"{self.name} has applied only {progress.applied} of {confirmed} log entries: {cause}"
+        )
 
     def _why_no_leader(self) -> str:
         if self.leader_id() and self.is_cut_off:
@@ -176,22 +180,22 @@ class Readiness(Part):
             return (
                 "an election is under way"
                 if self._is_electing
-                else f"{self.name} hears none, though it reaches all voters"
+                else f"{self.name} has not heard from a leader, although it can reach all voters"
             )
         names = ", ".join(missing)
         rolled_back = reached.intersection(self.rolled_back())
         quorum = (len(others) + 1) // 2 + 1
         if len(reached) + 1 < quorum:
-            return f"{self.name} waits for {names}"
+            return f"{self.name}{matched_texts.WAITS_FOR}{names}"
         if len(reached - rolled_back) + 1 < quorum:
             without = ", ".join(sorted(others[member] or f"{member:x}" for member in rolled_back))
             why = "because its disk was rolled back to an older copy"
-            return f"{self.name} waits for {names}: {without} counts in no quorum, {why}"
+            return f"{self.name}{matched_texts.WAITS_FOR}{names}: {without} does not count toward a quorum, {why}"
         if self.is_outdated():
-            return f"{self.name} waits for {names}: committed entries are missing here"
+            return f"{self.name}{matched_texts.WAITS_FOR}{names}: its own log is missing committed entries"
         if self._is_electing:
-            return f"an election is under way, {self.name} does not reach {names}"
-        return f"{self.name} hears none, and does not reach {names}"
+            return f"an election is under way, and {self.name} cannot reach {names}"
+        return f"{self.name} has not heard from a leader, and cannot reach {names}"
 
     @property
     def _is_electing(self) -> bool:
@@ -204,8 +208,11 @@ class Readiness(Part):
 
     def _why_unconfirmed(self) -> str:
         missing = self.missing()
-        why = f": it does not reach {', '.join(missing)}" if missing else ""
-        text = f"no quorum has confirmed a read of {self.name} for {self.clock() - self._confirmed_at:.0f} s{why}"
+        why = f": it cannot reach {', '.join(missing)}" if missing else ""
+        text = (
+            f"no quorum has confirmed a linearizable read on {self.name} for {self.clock() - self._confirmed_at:.0f} "
+            f"s{why}"
+        )
         return Reason(text, ReasonCode.READ_UNCONFIRMED)
 
     def why_not_ready(self) -> ApiError | None:

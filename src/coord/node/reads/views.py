@@ -126,7 +126,7 @@ class Views:
 
     def fail_all(self) -> None:
         """End all views, because a snapshot replaces the state."""
-        self._fail(list(self.open_views), Unavailable("coord: this member is installing a snapshot: ask again"))
+        self._fail(list(self.open_views), Unavailable("coord: this member is installing a snapshot: try again"))
 
     def _fail(self, views: Sequence[View], error: ApiError) -> None:
         for view in views:

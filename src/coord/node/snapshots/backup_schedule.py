@@ -12,6 +12,7 @@ from typing import Final
 
 from attrs import define, field
 
+from coord import matched_texts
 from coord.disk import Disk, remedy_for
 from coord.errors import DiskFullError, NodeError
 from coord.node.core.context import Part
@@ -245,16 +246,25 @@ class BackupSchedule(Part):
         """Update the backup warning that `endpoint status` shows, and log it if a backup is overdue."""
         why = self._failure
         if self._is_late:
-            why = why or "it waits for another member or a leader, or for a disk that does not answer"
+            why = (
+                why
+                or "the next backup is waiting for another member, for a leader, or for a disk that is not responding"
+            )
             if now >= self._warn_at:
                 self._warn_at = now + self.interval_s
                 self.log("backup.schedule.late", seconds=self.age_s, reason=why)
         self.warnings.pop("backup", None)
         if why:
-            age = "there is no backup" if self._last_at is None else f"the last backup is {_age_text(self.age_s)} old"
+            age = (
+                matched_texts.NO_BACKUP
+                if self._last_at is None
+                else f"{matched_texts.LAST_BACKUP_IS}{_age_text(self.age_s)} old"
+            )
             self.warnings["backup"] = f"{age}: {why}"
         elif self._cleanup_error:
-            self.warnings["backup"] = f"old backups stay: {self._cleanup_error}"
+            self.warnings["backup"] = (
+                f"{matched_texts.OLD_BACKUPS_STAY}they could not be deleted: {self._cleanup_error}"
+            )
 
 
 def _age_text(seconds: int) -> str:

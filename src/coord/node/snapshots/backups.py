@@ -109,7 +109,9 @@ class Backups(Part):
         if disconnected and len(self._backups) >= BACKUPS_MAX:
             self._drop(disconnected[0])
         if len(self._backups) >= BACKUPS_MAX:
-            raise ResourceExhausted(f"coord: this node serves {BACKUPS_MAX} backups already: ask another one, or later")
+            raise ResourceExhausted(
+                f"coord: this node is already sending {BACKUPS_MAX} backups: use another node, or try again later"
+            )
         backup = _Backup(self.new_id(), self.clock(), is_for_etcd, sink)
         self._backups[backup.id] = backup
         self.flush(partial(self._flushed, backup))
@@ -123,17 +125,19 @@ class Backups(Part):
         """
         backup = self._backups.get(backup_id)
         if backup is None:
-            raise FailedPrecondition("coord: this node does not have that backup (any more): begin a new one")
+            raise FailedPrecondition(
+                "coord: this node does not have the requested backup, or has discarded it: start a new backup"
+            )
         if offset < 0:
             raise InvalidArgument(f"coord: snapshot: offset {offset} is negative")
         backup.sink = sink
         backup.disconnected_at = None
         backup.requested_at = self.clock()
         if not backup.is_flushed and self.clock() - backup.begun_at > BACKUP_IDLE_S:
-            backup.failure = "this node's store takes no changes, see 'coord alarm list'; ask another node"
+            backup.failure = "this node cannot write to its store: see 'coord alarm list', or use another node"
         if backup.failure:
             self._drop(backup)
-            raise FailedPrecondition(f"coord: no backup: {backup.failure}")
+            raise FailedPrecondition(f"coord: cannot create the backup: {backup.failure}")
         requester = sink, request_id
         if offset and offset >= backup.size_bytes:
             is_made = backup.file is not None or (backup.stream is not None and backup.stream.head is not None)
@@ -191,7 +195,7 @@ class Backups(Part):
 
     def _drop(self, backup: _Backup, *, is_whole: bool = False) -> None:
         del self._backups[backup.id]
-        self.on_end(backup.id, "" if is_whole else backup.failure or "its client has not fetched it to the end")
+        self.on_end(backup.id, "" if is_whole else backup.failure or "the client did not download the whole backup")
         self._answer_waiting(backup)
         if backup.stream is not None:
             self.copier.submit(backup.stream.close, ignore)
@@ -230,7 +234,7 @@ class Backups(Part):
             self._advance(backup, stream)
         else:
             raise InvalidArgument(
-                f"coord: snapshot: the next fragment is at offset {stream.end}: ask for them in order"
+                f"coord: snapshot: the next fragment is at offset {stream.end}: fragments must be requested in order"
             )
 
     def _advance(self, backup: _Backup, stream: BackupStream) -> None:
@@ -257,7 +261,7 @@ class Backups(Part):
                 self._answer(requester, backup, fragments[0])
                 return
             sink, request_id = requester
-            refusal = FailedPrecondition(f"coord: no backup: {error}")
+            refusal = FailedPrecondition(f"coord: cannot create the backup: {error}")
             self.outbox.reply(sink, reply_error(request_id, self.revision(), refusal))
             self.wake()
 
@@ -292,11 +296,11 @@ class Backups(Part):
 
         def pause_or_abort() -> None:
             if backup.id not in self._backups:
-                raise NodeError("nobody waits for it any more")
+                raise NodeError("the backup was abandoned, because no client is waiting for it any more")
             pause()
 
         if self.write_for_etcd is None:
-            raise NodeError("this node cannot write files for etcd")
+            raise NodeError("this node cannot write backups in etcd's format")
         self.write_for_etcd(view, file, pause_or_abort)
 
     def _free(self, file: File) -> None:

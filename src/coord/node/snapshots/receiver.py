@@ -55,7 +55,7 @@ class SnapshotOutdatedError(SnapshotRejectedError):
 def rejection_of(refusal: str) -> SnapshotRejectedError:
     """Return the exception that corresponds to the text with which another member refused a snapshot."""
     kind = SnapshotOutdatedError if refusal.endswith(APPLIED_ALREADY) else SnapshotRejectedError
-    return kind(f"the member did not take it: {refusal}")
+    return kind(f"the member refused the snapshot: {refusal}")
 
 
 @define(eq=False)
@@ -136,7 +136,9 @@ class SnapshotReceiver(Part):
             self.log("snapshot.receipt.refused", member=sender, index=head.index, term=head.term, reason=refusal)
         else:
             refusal = await self._fetch_and_install(link, head)
-        self._refused = (head.index, f"it could not take a snapshot: {refusal}") if refusal else (0, "")
+        self._refused = (
+            (head.index, f"it could not install a snapshot from the leader: {refusal}") if refusal else (0, "")
+        )
         link.send(encode_snapshot_frame(SnapshotResult(refusal)))
 
     def problem(self) -> str:
@@ -146,7 +148,9 @@ class SnapshotReceiver(Part):
 
     def _check_head(self, head: SnapshotHead) -> None:
         if head.term < self.node.raft_term:
-            raise SnapshotRejectedError(f"its term {head.term} is over, this member is in term {self.node.raft_term}")
+            raise SnapshotRejectedError(
+                f"the snapshot was sent in term {head.term}, but this member is already in term {self.node.raft_term}"
+            )
         if head.index <= self.node.applied_index:
             raise SnapshotRejectedError(f"entries up to {self.node.applied_index} {APPLIED_ALREADY}")
         if self.is_installing:
@@ -163,7 +167,8 @@ class SnapshotReceiver(Part):
         free = self.disk.free_bytes(self.directory)
         if free < needed:
             raise SnapshotRejectedError(
-                f"the disk has {free} free bytes and {needed} are needed: free space, or grow it"
+                f"the snapshot needs {needed} bytes of disk space, but only {free} are free: free space, or enlarge "
+                "the disk"
             )
 
     async def _fetch_and_install(self, link: Link, head: SnapshotHead) -> str:
@@ -180,7 +185,7 @@ class SnapshotReceiver(Part):
         self.log(
             "snapshot.receipt.started", member=head.sender, index=head.index, term=head.term, bytes=head.size_bytes
         )
-        refusal = "a newer snapshot took its place"
+        refusal = "the snapshot was superseded by a newer one"
         try:
             with scope:
                 await self._take(link, head, part, began)
@@ -211,7 +216,9 @@ class SnapshotReceiver(Part):
             for data in await link.recv_many():
                 frame = decode_snapshot_frame(data)
                 if not isinstance(frame, SnapshotChunk) or frame.offset != offset or not frame.data:
-                    raise ProtocolViolation(f"the snapshot's next chunk must begin at {offset}, but another one came")
+                    raise ProtocolViolation(
+                        f"the snapshot's next chunk must begin at {offset}, but a different frame arrived"
+                    )
                 if offset + len(frame.data) > head.size_bytes:
                     raise ProtocolViolation(
                         f"the snapshot is longer than the {head.size_bytes} bytes that were announced"
@@ -234,7 +241,7 @@ class SnapshotReceiver(Part):
         await run_on_worker(self.worker, part.finish)
         job = self.store.install_job(part.path, head.index, head.log_term)
         if job is None:
-            raise SnapshotRejectedError("this member has caught up meanwhile")
+            raise SnapshotRejectedError("this member has caught up in the meantime, and no longer needs the snapshot")
         await run_on_worker(self.store_worker, job.run)
         took_ms = round((self.clock() - began) * 1000, 1)
         self.log("snapshot.receipt.finished", member=head.sender, index=head.index, bytes=head.size_bytes, ms=took_ms)
@@ -249,15 +256,18 @@ class SnapshotReceiver(Part):
         self.node.snapshot_received(message, done)
         await is_done.wait()
         if not is_installed[0]:
-            raise SnapshotRejectedError("this member no longer needs it")
+            raise SnapshotRejectedError("this member no longer needs the snapshot")
 
 
 def _read_head(frame: object, sender: int, own_id: int) -> SnapshotHead:
     if not isinstance(frame, SnapshotHead):
-        raise DecodeError("a snapshot begins with its head")
+        raise DecodeError("a snapshot transfer must begin with the snapshot's header")
     # S2: a link may carry only messages from the member that dialed it, and only messages addressed to this member.
     if (frame.sender, frame.to) != (sender, own_id):
-        raise ProtocolViolation(f"a snapshot from {frame.sender:x} to {frame.to:x} on the link of {sender:x}")
+        raise ProtocolViolation(
+            f"received a snapshot from member {frame.sender:x} for member {frame.to:x} on the connection of member "
+            f"{sender:x}"
+        )
     return frame
 
 

@@ -230,7 +230,9 @@ class Snapshotter(Part):
         self.log("snapshot.transfer.started", member=member, index=file.index, bytes=file.size_bytes)
         head = SnapshotHead(self.node.member_id, member, term, file.index, file.log_term, file.size_bytes)
         link.send(encode_snapshot_frame(head))
-        outcome: SnapshotResult | CoordError = SnapshotRejectedError("the transfer ended without a result")
+        outcome: SnapshotResult | CoordError = SnapshotRejectedError(
+            "the snapshot transfer ended before the receiver reported a result"
+        )
 
         async with trio.open_nursery() as nursery:
 
@@ -238,7 +240,13 @@ class Snapshotter(Part):
                 nonlocal outcome
                 try:
                     frame = decode_snapshot_frame(await link.recv())
-                    outcome = frame if isinstance(frame, SnapshotResult) else ProtocolViolation("not a result")
+                    outcome = (
+                        frame
+                        if isinstance(frame, SnapshotResult)
+                        else ProtocolViolation(
+                            "the receiver of the snapshot sent an unexpected frame instead of its result"
+                        )
+                    )
                 except (LinkClosed, ProtocolViolation) as error:
                     outcome = error
                 nursery.cancel_scope.cancel()

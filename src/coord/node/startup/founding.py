@@ -33,8 +33,9 @@ class FoundingGuard:
 def why_not_beside(backup: Path) -> str:
     """Return the message with which an empty member refuses to create a cluster because `backup` exists."""
     return (
-        f"it founds no cluster beside its own backup {backup}. If other members have their data, start them. If "
-        "this member's data is elsewhere, mount its disk or correct --data-dir. To restore instead, stop one node, "
-        "move its --data-dir aside, and run 'coord snapshot restore FILE' with its settings, or "
-        "'coord init --from FILE' after 'coord init'. To begin empty, move all members' backups away"
+        f"it will not create a new cluster while its own backup {backup} exists. If other members have their data, "
+        "start them. If this member's data is elsewhere, mount its disk or correct --data-dir. To restore instead, "
+        "stop one node, move its --data-dir aside, and run 'coord snapshot restore FILE' with its settings, or 'coord "
+        "init --from FILE' if it was set up with 'coord init'. To start a cluster without data, move all members' "
+        "backups away"
     )

@@ -12,6 +12,7 @@ from typing import Final
 
 from attrs import define, evolve, field, frozen
 
+from coord import matched_texts
 from coord.disk import remedy_for
 from coord.errors import NodeError
 from coord.limits import ARCHIVE_CHUNK_BYTES, ARCHIVE_INTERVAL_S, ARCHIVE_PENDING_BYTES_MAX
@@ -149,7 +150,7 @@ class Archiver(Part):
         """Continue at `index` after a snapshot was installed. This member never had the skipped entries."""
         self._end_chunk()
         if self._next_index > 1:
-            self._report_gap(self._next_index, index - 1, "it got a snapshot instead of them")
+            self._report_gap(self._next_index, index - 1, "the member received a snapshot instead of these entries")
         self._next_index, self._before = index, (self.raft.log.term_at(index - 1), 0)
 
     def release(self, index: int) -> None:
@@ -168,7 +169,9 @@ class Archiver(Part):
             del self.warnings[GAP]
         self._end_chunk()
         if self._is_working and not self.is_failing and self.clock() - self._submitted_at >= _STUCK_S:
-            self._report_failure(f"a write to {self.writer.directory} takes over {_STUCK_S:.0f} s; check its disk")
+            self._report_failure(
+                f"a write to {self.writer.directory} has been running for more than {_STUCK_S:.0f} s; check that disk"
+            )
         if self._is_working or self.clock() < self._next_try_at:
             if self._pending_bytes > self._pending_bytes_max:
                 self._drop_waiting()
@@ -215,10 +218,12 @@ class Archiver(Part):
                 # The archive is ahead of the log, so the data directory was rolled back. In a larger cluster, another
                 # member would resend the lost entries. A single member instead continues with a different history from
                 # here.
-                self._report_gap(self._log_end + 1, index, "its data directory was rolled back to an older copy")
+                self._report_gap(
+                    self._log_end + 1, index, "the member's data directory was rolled back to an older copy"
+                )
                 index = term = 0
             elif index and index + 1 < self._first_index:
-                self._report_gap(index + 1, self._first_index - 1, "its log no longer has them")
+                self._report_gap(index + 1, self._first_index - 1, "the member's Raft log no longer contains them")
             self._end = index, term
             self._released_to = max(self._released_to, index)
             self._submit_next()
@@ -270,7 +275,7 @@ class Archiver(Part):
 
     def _report_failure(self, why: str) -> None:
         self.log("archive.disk.failed", error=why)
-        self.warnings[FAILING] = f"the archive of the log is behind: {why}"
+        self.warnings[FAILING] = f"{matched_texts.ARCHIVE} of the Raft log is falling behind: {why}"
 
     def _drop_waiting(self) -> None:
         """Discard the queued chunks and report a gap, because too many have piled up behind a slow or failing disk."""
@@ -282,13 +287,13 @@ class Archiver(Part):
         self._waiting.clear()
         self._released_to = last
         self.release(self._synced_index)
-        self._report_gap(first, last, "its disk has taken nothing for too long")
+        self._report_gap(first, last, "the archive's disk accepted no writes for too long")
 
     def _report_gap(self, first: int, last: int, reason: str) -> None:
         self.missing += last - first + 1
         self.log("archive.entries.missing", first_index=first, last_index=last, reason=reason)
         self._gap_warning_until = self.clock() + _GAP_WARNING_S
         self.warnings[GAP] = (
-            f"the archive of this member lacks the log's entries {first} to {last}, because {reason}: make a backup, "
-            "or keep the archives of other members"
+            f"{matched_texts.ARCHIVE} of this member{matched_texts.ARCHIVE_LACKS} log entries {first} to {last}, "
+            f"because {reason}: make a new backup, or keep the archives of other members"
         )

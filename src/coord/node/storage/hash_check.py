@@ -13,6 +13,7 @@ from typing import Final
 
 from attrs import define, evolve, field, frozen
 
+from coord import matched_texts
 from coord.codec import encode
 from coord.limits import (
     HASH_CHECK_INTERVAL_S_DEFAULT,
@@ -347,8 +348,11 @@ class HashCheck(Part):
             return
         body = encode([int(AlarmAction.ACTIVATE), member, _CORRUPT])
         if self.propose(encode_entry(EntryKind.ALARM, None, body)):
-            remedy = "replace it" if found.agree else "find out which member is right, replace the others"
-            reason = f"its state at index {found.index} differs from that of most members: {remedy}, then run {_DISARM}"
+            others = f"find out which member has the correct data, {matched_texts.REPLACE_OTHERS_THEN_RUN}"
+            remedy = matched_texts.REPLACE_IT_THEN_RUN if found.agree else others
+            reason = (
+                f"the member's data at log index {found.index} differs from that of most members: {remedy} {_DISARM}"
+            )
             self.log("alarm.state.raised", alarm="CORRUPT", member=member, reason=reason)
 
     def _notify(self, found: Comparison) -> None:

@@ -319,7 +319,7 @@ class QuotaMonitor(Part):
             event = "alarm.state.raised" if action is AlarmAction.ACTIVATE else "alarm.state.cleared"
             reason = f"{report.in_use_bytes} bytes in use, the quota is {report.quota_bytes}"
             if report.is_full:
-                reason = Reason(f"{reason}, and there is no room for more", ReasonCode.DISK_FULL)
+                reason = Reason(f"{reason}, and the member's disk has no room for more", ReasonCode.DISK_FULL)
             self.log(event, alarm="NOSPACE", member=member, reason=reason)
 
 

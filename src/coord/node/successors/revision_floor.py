@@ -47,8 +47,8 @@ class RevisionFloor(Part):
             return
         restored_ms = self.restore_time.note_floor(self.floor())
         if not REVISION_FLOORS.is_on(self.machine.version):
-            why = "fencing tokens may be below those of the cluster that this one has stopped"
-            self.warnings[_WARNING] = f"{why}: 'coord upgrade finish' raises them"
+            why = "fencing tokens may be lower than those of the cluster that this one replaced"
+            self.warnings[_WARNING] = f"{why}: run 'coord upgrade finish' to raise them"
         elif self.is_leading():
             self.propose(encode_floor(self.floor(), restored_ms))
         else:

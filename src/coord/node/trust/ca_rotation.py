@@ -29,10 +29,12 @@ _TIMEOUT_S: Final = 2.0
 before it sends the CA's private key."""
 _RETRY_S: Final = 2.0
 _WARNING: Final = "CA"
-_UNFINISHED: Final = "the old CA is still trusted: 'coord ca rotate' says how to end it"
+_UNFINISHED: Final = (
+    "a CA rotation is unfinished, so the old CA is still trusted: run 'coord ca rotate' to see the next step"
+)
 _NEEDS_KEYS: Final = (
-    "coord: a removed host could still pose as a member, and get the new CA's key: "
-    "finish the upgrade, and run 'coord cert require' first"
+    "coord: cannot rotate the CA, because a removed host could still impersonate a member and obtain the new CA's key: "
+    "first finish the upgrade, and run 'coord cert require'"
 )
 
 
@@ -48,7 +50,7 @@ class CaRotation:
     state: CaState | None = None
     _wanted: CaState | None = None
     _to_replace: CaState | None = None
-    _problem: str = "it has just started"
+    _problem: str = "it has just started, and has not loaded its CA yet"
     _agreeing: set[int] = field(factory=set)
     """The members that are known to have the same CA state as this member. The other connected members are polled every
     second, if the cluster requires registered keys."""
@@ -110,7 +112,10 @@ class CaRotation:
             return
         node.warnings.pop(_WARNING, None)
         if state.step and not CA_ROTATION.is_on(node.machine.version) and self.files.hint:
-            node.warnings[_WARNING] = f"release 0.4 would use an old CA: {self.files.hint}"
+            node.warnings[_WARNING] = (
+                "the configured CA files are outdated, so a downgrade to coord 0.4 would use an old CA. To update "
+                f"them, run: {self.files.hint}"
+            )
         elif state.phase is not Phase.DONE:
             node.warnings[_WARNING] = _UNFINISHED
 
@@ -131,7 +136,7 @@ class CaRotation:
             if not self.node.machine.requires_keys:
                 raise FailedPrecondition(_NEEDS_KEYS)
             if (state := self._current()).rank != rank[:2]:
-                raise Unavailable("coord: the CA has just changed")
+                raise Unavailable("coord: the state of the CA rotation changed during this request: try again")
             return state
 
         def advance(state: CaState, answers: list[Answer]) -> None:
@@ -141,7 +146,10 @@ class CaRotation:
                 # host gets its first CA state from a member that has applied its addition, so that member's answer
                 # lists the new host.
                 if one.problem or tuple(one.result[:2]) != state.rank or not asked.issuperset(one.result[2]):
-                    raise Unavailable(f"coord: {one.name} may not have the new CA: {one.problem or 'it lags'}")
+                    raise Unavailable(
+                        f"coord: cannot continue the CA rotation, because {one.name} may not have the new CA: "
+                        f"{one.problem or 'it has not caught up yet'}"
+                    )
             self._want(state.advanced())
 
         def serve() -> bytes | None:
@@ -172,7 +180,7 @@ class CaRotation:
 
     def _tell(self, request: Request, step: int = 0, ca: bytes = b"", *_: Any) -> None:
         if not isinstance(request.sink, PeerCaller):
-            raise PermissionDenied("coord: only members ask each other for the CA")
+            raise PermissionDenied("coord: only cluster members may request the CA from a member")
         sender = request.sink.call.sender
         state = self._current()
 

@@ -39,8 +39,10 @@ class OwnKey(Part):
         elif not self.is_current():
             return
         elif row.key:
-            remedy = f"restore its key, or replace it with 'coord invite --replace {row.name}'"
-            self.warnings[_WARNING] = f"the cluster has registered another key for this host: {remedy}"
+            remedy = f"restore the host's original key, or replace the member with 'coord invite --replace {row.name}'"
+            self.warnings[_WARNING] = (
+                f"the cluster has registered a different key for this host than the one that it uses: {remedy}"
+            )
         elif REGISTERED_KEYS.is_on(self.machine.version) and self.clock() >= self._due_at:
             self._due_at = self.clock() + _RETRY_S
             sink = CallbackSink(SYSTEM, lambda _: None)

@@ -30,7 +30,8 @@ Its last argument returns a new iterator over the fragments, so they can be read
 if the watch ends first."""
 
 _TOO_LARGE: Final = (
-    f"coord: a revision has more than {REPLY_BYTES_MAX // MIB} MiB of events for this watch: create it with `fragment`"
+    f"coord: a revision has more than {REPLY_BYTES_MAX // MIB} MiB of events for this watch: create the watch with the "
+    "option `fragment`"
 )
 
 

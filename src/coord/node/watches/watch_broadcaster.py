@@ -154,7 +154,7 @@ class WatchBroadcaster(Part):
         if watch.id and watch.id in watches:
             raise errors.InvalidArgument("mvcc: duplicate watch ID provided on the WatchStream")
         if len(watches) >= WATCHES_PER_CONNECTION:
-            raise errors.ResourceExhausted(f"more than {WATCHES_PER_CONNECTION} watches on one connection")
+            raise errors.ResourceExhausted(f"too many watches on one connection: the limit is {WATCHES_PER_CONNECTION}")
         if not watches:
             watch.watch_set.user = watch.sink.login.name
         user = watch.watch_set.user

@@ -18,7 +18,7 @@ from coord.protocol.ops import Method
 from coord.protocol.requests import SHAPES
 
 DONE: Final = "done"
-_LEFT: Final = "unknown: its client has left, and it may still happen"
+_LEFT: Final = "unknown: the client disconnected, and the change may still take effect"
 _BACKUP: Final = SHAPES[Method.SNAPSHOT].name
 
 _Order = dict[str, Any]

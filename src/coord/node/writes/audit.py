@@ -54,10 +54,13 @@ _LEADER_OPERATIONS: Final[dict[int, str]] = {
     EntryKind.IMPORT_STEP: "import",
 }
 """The operation names to log for the kinds of entry that change keys without a client's request."""
+_BREAKS_LOCK: Final = ", to break the lock "
+_WITH_FENCE: Final = " with fence "
+"""Do not reword these two: `coord explain` reads the lock's name from between them (`observe/explain/old_texts.py`)."""
 _PASSWORD_CHANGES: Final[dict[int, str]] = {
-    OldPassword.ENDS: "a new password, and the old one ends",
-    OldPassword.STAYS: "a new password, and the old one stays",
-    OldPassword.ENDS_ALONE: "the old password ends",
+    OldPassword.ENDS: "set a new password, and revoked the old one",
+    OldPassword.STAYS: "set a new password, and kept the old one valid",
+    OldPassword.ENDS_ALONE: "revoked the old password",
 }
 
 
@@ -180,7 +183,7 @@ class Audit(Part):
                 islice(_keys_of(changes.pop(deletion.revision, ())), None if self.is_full else _KEYS_SHOWN),
                 deletion.revision,
                 DONE,
-                detail=f"lease {lease:016x}, to break the lock {lock} with fence {guard[1]}",
+                detail=f"lease {lease:016x}{_BREAKS_LOCK}{lock}{_WITH_FENCE}{guard[1]}",
                 broken={"lock": lock, **lost},
             )
 

@@ -24,8 +24,8 @@ from coord.protocol.ops import Op, Resolved
 _PUT: Final = int(Op.PUT)
 _TXN: Final = int(Op.TXN)
 _TOO_MUCH: Final = ResourceExhausted(
-    f"coord: the puts with ignore_value of this transaction would copy more than {ENTRY_COPIED_BYTES_MAX // MIB} MiB: "
-    "split it"
+    f"coord: the puts with ignore_value in this transaction would copy more than {ENTRY_COPIED_BYTES_MAX // MIB} MiB "
+    "of existing values: split the transaction"
 )
 
 

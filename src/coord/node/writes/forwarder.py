@@ -20,6 +20,7 @@ from typing import Final
 
 from attrs import define, field
 
+from coord import matched_texts
 from coord.errors import ApiError, OutcomeUnknown
 from coord.limits import (
     APPEND_BYTES_MAX,
@@ -36,8 +37,10 @@ from coord.protocol.entries import WritesHeader, encode_writes
 from coord.protocol.peer.messages import PeerMessage, Propose, Proposed
 from coord.types import Role
 
-_BROKEN = OutcomeUnknown("etcdserver: leader changed: the link to the leader broke, and the write may still be applied")
-_UNANSWERED = OutcomeUnknown("etcdserver: leader changed: the former leader does not answer; the write may be applied")
+_BROKEN = OutcomeUnknown(f"etcdserver: leader changed: {matched_texts.LINK_BROKE}, and the write may still be applied")
+_UNANSWERED = OutcomeUnknown(
+    "etcdserver: leader changed: the former leader does not answer; the write may still be applied"
+)
 
 DECODED_BYTES_MAX: Final = MIB
 """Once this many bytes of writes are pending, new frames drop their decoded form to save memory.

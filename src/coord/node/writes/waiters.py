@@ -30,7 +30,10 @@ from coord.protocol.write_batches import registers
 ANSWERED: Final = -1
 """A marker that replaces the id of a request that has been answered. Real request ids are never negative."""
 _TIMED_OUT = OutcomeUnknown("etcdserver: request timed out: the write may still be applied")
-LOST: Final = OutcomeUnknown("etcdserver: leader changed: another entry took this one's place")
+LOST: Final = OutcomeUnknown(
+    "etcdserver: leader changed: the new leader overwrote this write's log entry, and the outcome of the write is "
+    "unknown"
+)
 
 
 Waiting = list[tuple[int, float]] | IdRun
