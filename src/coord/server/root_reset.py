@@ -77,4 +77,4 @@ async def _set_password(hashed: str, node: NodePort, metrics: Metrics) -> str:
     with trio.move_on_after(_TIMEOUT_S):
         await is_done.wait()
     requester.end()
-    return refusals.get(Op.USER_PASSWORD, "the cluster does not answer")
+    return refusals.get(Op.USER_PASSWORD, "the cluster did not respond to the password change")

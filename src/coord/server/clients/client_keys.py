@@ -25,7 +25,7 @@ from coord.types import host_of
 _CATCH_UP_S: Final = 1.0
 """How long a handshake waits for this member to catch up with the leader. It is shorter than a client's connect
 timeout."""
-_ENDED: Final = "the key of this certificate is not registered any more"
+_ENDED: Final = "the key of this certificate is no longer registered"
 
 
 @define(eq=False)
@@ -55,7 +55,11 @@ class ClientKeys:
         is_current = is_sure or await self._catch_up()
         is_accepted = node.machine.accepts_key(name, key)
         if not is_current and (not is_accepted or node.life_cycle.holds_requests()):
-            raise RefusedError(503, f"{node.name} may not know the key of this certificate yet: try again")
+            raise RefusedError(
+                503,
+                f"{node.name} has not caught up with the leader, so it cannot check the key of this certificate yet: "
+                "try again",
+            )
         if not is_accepted:
             raise RefusedError(403, Reason(unregistered_key(name).text, ReasonCode.OWN_CERTIFICATE))
         if not node.machine.requires_keys:

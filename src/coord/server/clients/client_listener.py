@@ -272,14 +272,14 @@ class ClientListener:
         admitted = self._admitted
         if admitted.admits(address):
             return ""
-        rest = ", and keeps the last for other addresses" if admitted.count < admitted.limit else ""
-        return f"{_TOO_MANY}: this member takes {admitted.limit}{rest}: see 'coord clients'"
+        rest = ", and reserves the last ones for clients at other addresses" if admitted.count < admitted.limit else ""
+        return f"{_TOO_MANY}: this member accepts at most {admitted.limit}{rest}: see 'coord clients'"
 
     def _on_pause(self, url: Url, why: str, pause_s: float) -> None:
         self.log("client.listener.paused", url=str(url), error=why, ms=pause_s * 1000)
 
     def _refuse_socket(self, sock: socket.socket) -> None:
-        self._on_refused(peer_name(sock), 503, f"{_TOO_MANY} without a handshake")
+        self._on_refused(peer_name(sock), 503, f"{_TOO_MANY} have not completed their handshake")
         with suppress(OSError), sock:
             sock.send(_FULL)
 
@@ -328,7 +328,7 @@ class ClientListener:
         return None
 
     def _on_replaced(self, link: Link) -> None:
-        reason = f"{_TOO_MANY}: another operator needs this one"
+        reason = f"{_TOO_MANY}: this one was closed to make room for another operator"
         self.log("client.connection.dropped", **self._who(link.peer), reason=reason)
         link.close(CLOSE_TRY_LATER, reason)
 

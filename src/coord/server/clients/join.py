@@ -37,7 +37,7 @@ from coord.types import host_of
 
 _TIMEOUT_S: Final = 20.0
 _DIAL_S: Final = 5.0
-_ANOTHER: Final = "'coord invite' on a member makes another"
+_ANOTHER: Final = "run 'coord invite' on a member to get a new one"
 
 
 @define
@@ -90,13 +90,15 @@ class JoinService:
                     ca, earlier = state.for_clients, "".join(state.certificates[1:])
             return _json(ca=ca, earlier_ca=earlier, time=time.time(), peer_url=peer_url, timers_ms=self._timers_ms())
         if request.method != "POST":
-            raise RefusedError(405, "this path is for 'coord join'", ("Allow", "GET, POST"))
+            raise RefusedError(
+                405, "this path is only for 'coord join', and accepts only GET and POST", ("Allow", "GET, POST")
+            )
         if not self._attempts.admit(host_of(peer), trio.current_time()):
             pause = "Retry-After", f"{JOIN_FAILURE_PAUSE_S:.0f}"
-            raise RefusedError(429, "too many wrong join tokens came from this address: try again later", pause)
+            raise RefusedError(429, "too many invalid join tokens were sent from this address: try again later", pause)
         with trio.move_on_after(_TIMEOUT_S):
             return await self._redeem(request.headers, peer)
-        raise RefusedError(503, "the cluster does not answer")
+        raise RefusedError(503, "the cluster did not respond to the join request in time")
 
     def _timers_ms(self) -> dict[str, int]:
         """Return the Raft timing settings that the operator set explicitly, so that the new host can adopt them."""
@@ -117,7 +119,7 @@ class JoinService:
         except (KeyError, ValueError):
             token = None
         if token is None or len(host_key) not in (0, FINGERPRINT_BYTES):
-            raise RefusedError(400, "this is no request of 'coord join'")
+            raise RefusedError(400, "this is not a valid request from 'coord join'")
         # Do a linearizable read first, so that this member knows about every token that has been created, used or
         # revoked so far.
         if error := await ask_own_node(node.service, self.metrics, Method.MEMBER_LIST, True):
@@ -135,7 +137,9 @@ class JoinService:
         # winner from another host.
         error = await ask_own_node(node.service, self.metrics, Op.USER_ADD, token.record(node.cluster_id), claim)
         if not self._is_claimed(token, claim):
-            raise RefusedError(503, "the token's use was not recorded" if error is None else error.text)
+            raise RefusedError(
+                503, "the cluster could not record that the join token was used" if error is None else error.text
+            )
         if host_key and REGISTERED_KEYS.is_on(node.machine.version):
             await self._add_learner(token, url, host_key)
         node.log("cluster.token.used", name=name, url=str(url), peer=peer)
@@ -179,17 +183,22 @@ class JoinService:
         record = token.record(self.node.cluster_id)
         # A join token is stored as a role, and without authentication any client could have created that role.
         if not auth.is_enabled:
-            raise RefusedError(403, "join tokens need authentication: run 'coord auth enable' on a member")
+            raise RefusedError(
+                403, "join tokens require authentication to be enabled: run 'coord auth enable' on a member"
+            )
         if token.expires_at <= time.time():
             raise RefusedError(403, f"the join token has expired: {_ANOTHER}")
         user = auth.users.get(record)
         removed = self.node.machine.removed
         if record not in auth.roles and token.maker in removed:
-            text = f"the join token was used already, or has ended when its maker, member {token.maker:x}, was removed"
+            text = (
+                f"the join token was already used, or was revoked when the member that created it, {token.maker:x}, "
+                "was removed"
+            )
             raise RefusedError(403, f"{text}: {_ANOTHER}")
         if record not in auth.roles or (user is not None and not hmac.compare_digest(user.password, claim)):
-            more = "; a token that was made without a member's profile also ends with any removal"
-            text = f"the join token was used already, revoked, or never made: {_ANOTHER}"
+            more = ". A token that was created without a member's profile is also revoked when any member is removed"
+            text = f"the join token was already used, was revoked, or was not issued by this cluster: {_ANOTHER}"
             raise RefusedError(403, text + (more if removed and not token.maker else ""))
         return user is not None
 
@@ -197,12 +206,17 @@ class JoinService:
         node = self.node
         for member in node.machine.members.values():
             if member.id == token.replaces and (member.id == node.member_id or node.peers.is_reachable(member.id)):
-                remedy = "stop it first, if the others are a majority without it"
-                raise RefusedError(409, f"{member.name} is running, and only a dead member is replaced: {remedy}")
+                remedy = "stop it first, but only if the other members form a majority without it"
+                raise RefusedError(
+                    409, f"{member.name} is still running, and only a member that is down can be replaced: {remedy}"
+                )
             is_in_the_way = member.incarnation if str(url) in member.peer_urls else member.name == name
             if is_in_the_way and member.id != token.replaces:
-                remedy = f"choose another, or take a token from 'coord invite --replace {member.name}'"
-                raise RefusedError(409, f"the member {member.name} has this address or name: {remedy}")
+                remedy = (
+                    "choose another, or, to take that member's place, join with a token from 'coord invite --replace "
+                    f"{member.name}'"
+                )
+                raise RefusedError(409, f"the member {member.name} already has this address or name: {remedy}")
 
     async def _dial(self, url: Url) -> None:
         """Check that the joining host is reachable at its peer URL, before its token is used up.

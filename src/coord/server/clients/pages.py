@@ -53,8 +53,8 @@ class Pages:
             return ONLY_GET
         if request.path == "/":
             text = (
-                "this URL is for WebSocket links, but the request does not ask for one; "
-                "a proxy in between must pass on the headers Upgrade and Connection\n"
+                "this URL accepts only WebSocket connections, but the request is not a WebSocket upgrade; if there is "
+                "a proxy in between, it must forward the Upgrade and Connection headers\n"
             )
             return HttpResponse(426, text.encode() + _SERVED, headers=(("Upgrade", "websocket"),))
         root, _, rest = request.path.removeprefix("/").partition("/")
@@ -101,7 +101,7 @@ class Pages:
             checks = {check: error for check, error in checks.items() if check in _LIVE_CHECKS}
         if name:
             if name not in checks:
-                return HttpResponse(404, f"no such check: {name}; there are {', '.join(checks)}\n".encode())
+                return HttpResponse(404, f"no such check: {name}; the checks are {', '.join(checks)}\n".encode())
             checks = {name: checks[name]}
         options = parse_qs(query, keep_blank_values=True)
         excluded = frozenset(() if name else options.get("exclude", ()))

@@ -24,7 +24,7 @@ _HINT: Final = f"this port serves only /{' /'.join(_PAGES)}: clients are served 
 
 
 def answer_while_starting(
-    request: HttpRequest, why: str = "its log says what it waits for", state: State = State.STARTING
+    request: HttpRequest, why: str = "see its log for the reason", state: State = State.STARTING
 ) -> HttpResponse:
     """Answer a health check while the node is still starting: `/livez` passes, and everything else gets 503.
 

@@ -86,8 +86,8 @@ class Overload:
         is_much = requests >= _REQUESTS_PER_S_MIN or sum(load.bytes_per_s for load in loads) >= _BYTES_PER_S_MIN
         if is_costly or is_much:
             clients = [
-                f"{one.name or 'a client'} at {one.host} ({one.requests_per_s:.0f} requests and "
-                f"{one.bytes_per_s:.0f} bytes a second)"
+                f"{one.name or 'a client'} at {one.host} ({one.requests_per_s:.0f} requests and {one.bytes_per_s:.0f} "
+                "bytes per second)"
                 for one in loads[:3]
             ]
             top = max(times, key=attrgetter("spent_s")) if is_costly else None

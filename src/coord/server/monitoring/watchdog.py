@@ -73,7 +73,7 @@ class Watchdog:
         # Let systemd kill the node only if the other members are making progress without it (S48, S54). If the storage
         # of all members stalls, they can still renew leases, but if they were killed, none could start again.
         if writing_s > _DISK_STALL_S and node.disk_health.is_stuck_alone:
-            self.log("loop.watchdog.withheld", reason=f"the log has been writing for {writing_s:.1f} s")
+            self.log("loop.watchdog.withheld", reason=f"a write to the Raft log has been blocked for {writing_s:.1f} s")
         else:
             self.notifier.watchdog()
 

@@ -36,7 +36,7 @@ def read_member_keys(config: ServeConfig) -> MemberKeys | None:
         why = error.strerror if isinstance(error, OSError) else error
         raise ConfigError(
             f"{path} cannot be used: {why}; let this node read it, or copy it from another member. Move it aside only "
-            "if this node still has its data, because an empty node without this file trusts removed hosts"
+            "if this node still has its data, because a node with neither data nor this file would trust removed hosts"
         ) from None
 
 

@@ -59,7 +59,10 @@ class WaitingProcess:
 
     async def _restore(self, scope: trio.CancelScope) -> None:
         if await self.platform.try_restore(self.log):
-            self.log("node.shutdown.started", reason="the next start takes the restored data")
+            self.log(
+                "node.shutdown.started",
+                reason="a backup was restored, and the node must restart to use the restored data",
+            )
             scope.cancel()
 
     async def _stop_for_platform(self, scope: trio.CancelScope) -> None:
@@ -78,9 +81,9 @@ class WaitingProcess:
     async def _listen(self, member: Waiting) -> AsyncIterator[None]:
         """Listen on the peer and client ports while the node waits, and tell callers why it is not serving yet."""
         empty = f"{self.config.name} has an empty data directory"
-        hint = f"{empty}, and serves no clients yet: /readyz says why"
+        hint = f"{empty}, and is not serving clients yet: see /readyz for the reason"
         if isinstance(member, StoppedMember):
-            hint = f"{member.why}; /readyz says more"
+            hint = f"{member.why}; see /readyz for details"
 
         def pages(request: HttpRequest) -> HttpResponse:
             why = f"{member.why}. {member.remedy}" if isinstance(member, StoppedMember) else f"{empty}: {member.why}"

@@ -53,8 +53,8 @@ class Host:
         """Return an error text with advice if the disk of `path` is not mounted, or else an empty string."""
         if self.is_service and (point := self.bare_mount_point(path)):
             return (
-                f"{self.fstab} has a disk for {point}, which is not mounted: mount it, add RequiresMountsFor={point} "
-                "to the systemd unit, and restart it"
+                f"{self.fstab} lists a file system for {point}, but it is not mounted: mount it, add "
+                f"RequiresMountsFor={point} to the systemd unit, and restart it"
             )
         return ""
 
@@ -64,8 +64,8 @@ class Host:
         for place in _TEMPORARY if self.is_service else ():
             if real.is_relative_to(place) and not real.is_relative_to("/run/media"):
                 return (
-                    f"systemd deletes what is in {place}, with PrivateTmp= at each stop: choose a directory in "
-                    f"/var/lib instead of {path}, and name it in StateDirectory= of the unit"
+                    f"systemd deletes the contents of {place} (with PrivateTmp=, each time the service stops): choose "
+                    f"a directory in /var/lib instead of {path}, and list it in StateDirectory= of the unit"
                 )
         return ""
 

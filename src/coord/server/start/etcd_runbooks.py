@@ -63,7 +63,7 @@ def why_refused(config: ServeConfig) -> list[str]:
             own = [path / name for name in sorted({*OWN_NAMES, _CONVERTED, _CONVERTED_LINK})]
             return how_to_choose(data_dir, filter(Path.exists, own), path / "member")
     except OSError as error:
-        remedy = f"give all files in {data_dir} to this user, whose id is {os.geteuid()}"
+        remedy = f"change the owner of all files in {data_dir} to the user of this process, whose id is {os.geteuid()}"
         return [f"{error.filename}: {error.strerror}: {remedy}"]
     return []
 
@@ -90,7 +90,13 @@ def prepare(disk: Disk, path: Path, config: ServeConfig, log: Log, on_progress: 
     if not config.force_new_cluster:
         _remove(disk, path / _FORCED)
     elif has_member and disk.exists(path / _FORCED):
-        log("config.flag.ignored", reason="--force-new-cluster counts again only after a start without it: take it out")
+        log(
+            "config.flag.ignored",
+            reason=(
+                "--force-new-cluster was already applied at an earlier start, and takes effect again only after a "
+                "start without it: remove the flag"
+            ),
+        )
     else:
         if has_member:
             on_progress()
@@ -114,7 +120,7 @@ def _convert(disk: Disk, path: Path, config: ServeConfig, log: Log, on_progress:
     with database.open("rb") as file:
         if restored is None or (bolt := open_bolt(file, str(database))) is None:
             remedy = f"move it out of {data_dir} and keep it, then restore the backup again"
-            raise DamageError(f"{data_dir / 'member'} is damaged: {remedy}")
+            raise DamageError(f"{data_dir / 'member'} is corrupt: {remedy}")
         log("node.conversion.started", file=str(database))
         on_progress()
         snapshot = EtcdSnapshot(EtcdView(bolt, 0))
@@ -165,7 +171,10 @@ def _cluster_of(config: ServeConfig, restored: RestoredLog, digest: bytes) -> Ne
         try:
             listed = [(member, parse_peer_urls(",".join(urls))) for member, urls in restored.members]
         except ValueError as error:
-            raise DataDirError(f"restore again with another --initial-cluster: coord needs {error}") from None
+            raise DataDirError(
+                "the restored etcd data has a peer URL that coord cannot use: restore again with another "
+                f"--initial-cluster, because coord needs {error}"
+            ) from None
     members = initial_members(id_seed.hex(), [(member, tuple(map(str, urls))) for member, urls in listed])
     (own,) = (member for member in members if member.name == name)
     others = [member for member in members if member is not own]

@@ -102,4 +102,4 @@ async def _in_thread(work: Callable[[], Result]) -> Result:
     try:
         return await trio.to_thread.run_sync(work, abandon_on_cancel=True)
     except (OSError, ValueError, RuntimeError) as error:
-        raise ConfigError(f"the node cannot keep the files of its CA: {error}") from None
+        raise ConfigError(f"the node cannot read or write its CA files: {error}") from None

@@ -11,6 +11,7 @@ from typing import Final
 import trio
 from attrs import define, field
 
+from coord import matched_texts
 from coord.limits import RECENT_CLIENTS_KEPT
 from coord.observe.log import Log
 from coord.observe.metrics import Metrics
@@ -96,7 +97,10 @@ class ClientCertificates:
             first = min(ending, key=_expires_at).expiry
             metrics.server_certificate_ends_at_seconds[_LABEL] = int(first.expires_at)
             # The warning names no user, because every user can read the endpoint status.
-            warnings[_LABEL] = f"the certificate of a program {first.describe(now)}: 'coord explain' names it"
+            warnings[_LABEL] = (
+                f"{matched_texts.CLIENT_CERTIFICATE}that connects to this node {first.describe(now)}: run 'coord "
+                "explain' to see which one"
+            )
         else:
             metrics.server_certificate_ends_at_seconds.pop(_LABEL, None)
             warnings.pop(_LABEL, None)

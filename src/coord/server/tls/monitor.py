@@ -27,7 +27,7 @@ POLL_S: Final = 5.0
 """How often the certificate files are checked for changes. Certificates are renewed days before they expire, so a few
 seconds of delay do not matter."""
 REVOKED: Final = "certificates were revoked: connect again"
-_INVALID: Final = "is not valid now: 'coord cert show' says why"
+_INVALID: Final = "is not currently valid: run 'coord cert show' to see why"
 _DAY_S: Final = 86_400.0
 _EXPIRY_CHECK_S: Final = 600.0
 """How often expiry dates are checked. This can be infrequent, because the warnings begin days in advance."""
@@ -62,7 +62,10 @@ class MonitoredFiles:
         metrics.server_certificate_files_wrong[self.used_for] = int(bool(self.reloading.error))
         warnings.pop(key, None)
         if self.reloading.error:
-            warnings[key] = f"new files of certificates for {self.used_for} are not used: {self.reloading.error}"
+            warnings[key] = (
+                f"the changed certificate files for {self.used_for} could not be loaded, so the previous ones are "
+                f"still in use: {self.reloading.error}"
+            )
         is_new = context is not self._context
         if is_new or trio.current_time() - self._checked_at >= _EXPIRY_CHECK_S:
             self._checked_at = trio.current_time()
@@ -104,7 +107,9 @@ class MonitoredFiles:
             warnings.pop(label, None)
             if stage:
                 when = f"expires in {int(left_days)} days" if left_days else _INVALID
-                remedy = ": 'coord ca rotate' replaces it" if what == "CA" and self.settings.rotated_ca_file else ""
+                remedy = (
+                    ": run 'coord ca rotate' to get a new CA" if what == "CA" and self.settings.rotated_ca_file else ""
+                )
                 warnings[label] = f"the {what} for {self.used_for} {when}{remedy}"
             if stage and self._warned.get(label) != (expires_at, stage):
                 self._warned[label] = expires_at, stage

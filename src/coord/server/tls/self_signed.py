@@ -39,7 +39,7 @@ def make_none(*_: object) -> NoReturn:
     This is the default for the callbacks that create them. The commands that run a node, such as `coord serve` and
     `coord etcd`, pass real ones.
     """
-    raise ConfigError("only `coord serve` makes certificates: give --cert-file and --key-file")
+    raise ConfigError("only `coord serve` can generate certificates: specify --cert-file and --key-file")
 
 
 @frozen

@@ -93,7 +93,7 @@ def open_tls(config: ServeConfig, self_signed: SelfSignedCertificate, log: Log) 
         members = _for_members(settings, config, on_error)
         metrics = _for_metrics(clients) if clients else None
     except ValueError as error:
-        raise ConfigError(f"TLS cannot be used: {error}") from None
+        raise ConfigError(f"cannot set up TLS: {error}") from None
     return NodeTls(accepting, members, self_signed, settings, metrics)
 
 
@@ -207,7 +207,8 @@ def _reloading(
             found = None
         if found is None and expires_at > time.time():
             raise ValueError(
-                f"{settings.cert_file}: it is not valid now, by its dates or its uses: 'coord cert show' says why"
+                f"{settings.cert_file}: the certificate has expired, is not valid yet, or does not allow this key "
+                "usage: run 'coord cert show' for details"
             )
         expires_at, hosts = (0.0, frozenset()) if found is None else (found.expires_at, found.hosts)
         return context

@@ -45,13 +45,19 @@ def _weaknesses(config: ServeConfig, members: Collection[Member]) -> Iterator[st
     if config.cert_file:
         for url in config.listen_client_urls:
             if not url.is_tls and not url.is_loopback:
-                yield f"{url} takes clients without TLS too: change it to https:// when all of them use TLS"
+                yield f"{url} also accepts clients without TLS: change it to https:// once all clients use TLS"
     if not config.peer_cert_file:
         return
     if config.peer_tls != "require":
-        yield f"with --peer-tls={config.peer_tls}, a man in the middle can force links without TLS: go on to 'require'"
+        yield (
+            f"with --peer-tls={config.peer_tls}, a man in the middle can force peer connections to go without TLS: "
+            "once all members use TLS, set it to 'require'"
+        )
     # Skip the check for wildcard names if the peer certificate is unreadable. The code that loads it logs that error.
     with suppress(OSError):
         found = read_certificate(config.peer_cert_file, config.peer_key_file)
         for name in shared_wildcards(found.hosts if found else (), members):
-            yield f"a certificate for {name} passes for several members: give each one a certificate for its own host"
+            yield (
+                f"a certificate for {name} is valid for several members, so they can impersonate each other: give each "
+                "member a certificate for its own host"
+            )
