@@ -68,7 +68,7 @@ class FastElection:
         self.unreachable = leader
         if self._spent_term != self._state.term:
             self._spent_term = self._state.term
-            self._plan("the leader's port refuses connections")
+            self._plan("the leader's peer port refuses connections")
 
     def leader_silent(self, leader: int, reason: str) -> None:
         """Plan a campaign because a quorum suspects `leader`."""
@@ -89,7 +89,7 @@ class FastElection:
         ):
             return
         if self._due_in < 0:
-            self._plan("a quorum can be reached again")
+            self._plan("no leader is known, and a quorum of voters is reachable again")
 
     def link_broken(self, member: int) -> None:
         """Note that `member` cannot be reached at present."""

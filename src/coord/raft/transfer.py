@@ -41,7 +41,9 @@ class Transfer:
         elif to not in state.configuration.voters - state.configuration.blank - {state.member_id}:
             to = 0
         if to == 0:
-            state.note("raft.transfer.failed", to=0, reason="no voter that could lead was heard lately")
+            state.note(
+                "raft.transfer.failed", to=0, reason="no voter that could take over leadership has responded recently"
+            )
             return 0
         self._started_at = state.ticks
         self._transfer_to(to)
@@ -60,7 +62,7 @@ class Transfer:
         """Give up after an election timeout, because the leader takes no proposals meanwhile (§3.10)."""
         state = self._state
         if self.to and state.ticks - self._started_at >= state.options.election_ticks:
-            self._fail("it took longer than an election timeout")
+            self._fail("the leadership transfer took longer than an election timeout")
 
     def maybe_send_timeout_now(self, member: int) -> None:
         """Send TimeoutNow to `member` if it is the transferee and has the whole log. Call this whenever it is heard."""
@@ -84,7 +86,7 @@ class Transfer:
             self._state.note("raft.transfer.finished", to=self.to)
             self.clear()
         elif self.to:
-            self._fail("this member stopped leading for another reason")
+            self._fail("this member lost leadership for another reason during the transfer")
 
     def pin(self) -> None:
         """Record that an operator wants this member to remain the leader for the current term."""
@@ -111,7 +113,7 @@ class Transfer:
     def configure(self) -> None:
         """Give up if the transferee is not a voter any more."""
         if self.to and self.to not in self._state.configuration.voters:
-            self._fail("it is not a voter any more")
+            self._fail("the target of the transfer is no longer a voter")
 
     def clear(self) -> None:
         """Forget the transfer."""

@@ -130,7 +130,10 @@ class VoteGuard:
     def why_not_campaign(self) -> str:
         """Return why this member must not campaign, or an empty string."""
         if self.is_awaiting_peers:
-            return "it has just started, and first asks the others what they know"
+            return (
+                "the member has just started, and is first checking with the other members that its log was not rolled "
+                "back"
+            )
         log = self._state.log
         return self.refusal((log.last_term, log.last_index))
 
@@ -138,7 +141,7 @@ class VoteGuard:
         """Return why a log that ends at `last` must not lead, or an empty string."""
         if last < self.committed:
             term, index = self.committed
-            return f"that log lacks entry {index} of term {term}, which is committed"
+            return f"the candidate's log is missing entry {index} of term {term}, which is committed"
         # Also refuse a log that is shorter than a reachable voter's. That voter may hold an acknowledged write without
         # knowing that it is committed: only the leader knew, and the leader may have been this member before its
         # rollback. The logs of dead voters, learners and members that never joined are ignored, so that they cannot
@@ -148,5 +151,8 @@ class VoteGuard:
         able = (configuration.all_voters - configuration.blank | self._voters) & self.reachable
         longest = max((self._log_ends[member] for member in able), default=last)
         if last < longest:
-            return f"a voter in reach has a longer log: it ends with entry {longest[1]} of term {longest[0]}"
+            return (
+                f"a reachable voter has a more up-to-date log than the candidate: it ends with entry {longest[1]} of "
+                f"term {longest[0]}"
+            )
         return ""
