@@ -101,7 +101,7 @@ class Quota:
                 use = f"{'' if self.cursor is None else 'at least '}{measure.used:,} of {measure.limit:,} {unit}"
                 raise QuotaExceeded(
                     f"coord: quota exceeded: the prefix {_shown(self.prefix)} uses {use}, and this write would add "
-                    f"{added:,}: delete keys there, or have root raise the quota",
+                    f"{added:,}: delete keys under that prefix, or ask a user with the role root to raise the quota",
                     self.prefix,
                     unit,
                     measure.used,
@@ -165,12 +165,14 @@ class Quotas:
         quota = self.by_prefix.get(prefix)
         if not bytes_max and not keys_max:
             if quota is None:
-                raise NotFound(f"coord: the prefix {_shown(prefix)} has no quota: 'coord quota list' shows all")
+                raise NotFound(
+                    f"coord: the prefix {_shown(prefix)} has no quota: run 'coord quota list' to see all quotas"
+                )
             self.remove([prefix])
             return
         if quota is None:
             if len(self.by_prefix) >= QUOTAS_MAX:
-                raise ResourceExhausted(f"coord: there can be {QUOTAS_MAX} quotas: remove some first")
+                raise ResourceExhausted(f"coord: there can be at most {QUOTAS_MAX} quotas: remove some first")
             quota = self.by_prefix[prefix] = Quota(prefix)
             self._sort()
             self._count_step(quota)

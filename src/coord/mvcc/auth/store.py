@@ -14,6 +14,7 @@ from typing import Any, Final
 
 from attrs import define, evolve, field, frozen
 
+from coord import matched_texts
 from coord.codec import encode
 from coord.errors import (
     ApiError,
@@ -101,14 +102,14 @@ def is_auth_error(error: ApiError) -> bool:
 
 def invalid_token() -> ApiError:
     """Return the error for a login token that is no longer valid."""
-    return Unauthenticated("etcdserver: invalid auth token: log in again, with the present password")
+    return Unauthenticated("etcdserver: invalid auth token: log in again, with the current password")
 
 
 def unregistered_key(name: str) -> ApiError:
     """Return the error for a certificate with an unregistered key. Clients match on "takes no certificate"."""
     return Unauthenticated(
-        f"coord: the cluster takes no certificate with an unregistered key, like this of {name!r}: "
-        "run 'coord cert register FILE'; a removed host must join anew"
+        f"coord: the cluster {matched_texts.UNREGISTERED_KEY}, and the key of this certificate for {name!r} is not "
+        "registered: run 'coord cert register FILE'; a removed host must join again"
     )
 
 
@@ -119,7 +120,9 @@ def check_permission_range(key: bytes, range_end: bytes = b"") -> None:
     """
     start, end = interval(key, range_end)
     if not (key or range_end) or (end is not None and end <= start):
-        raise InvalidArgument("etcdserver: invalid auth management: the range has no keys; its end must follow its key")
+        raise InvalidArgument(
+            "etcdserver: invalid auth management: the key range is empty; the range end must be greater than the key"
+        )
 
 
 @define
@@ -203,7 +206,9 @@ class AuthStore:
             raise unregistered_key(login.name)
         if login.generation:
             if login.generation > self.revision:
-                raise Unavailable("etcdserver: this member has not heard of that login yet")
+                raise Unavailable(
+                    "etcdserver: this member is behind the member that issued this auth token, and cannot check it yet"
+                )
             if user is None or login.generation not in (user.generation, user.old_generation):
                 raise invalid_token()
 
@@ -220,14 +225,17 @@ class AuthStore:
         elif privilege is Privilege.ANYBODY or (name and code in _FOR_ANY_NAME) or self._is_root(name):
             return
         elif privilege is Privilege.COPY and not self._has_builtin_backup(name):
-            raise _denied(name, f"a {SHAPES[code].name.replace('_', ' ')} needs the role {BACKUP}")
+            raise _denied(name, f"a {SHAPES[code].name.replace('_', ' ')}{matched_texts.NEEDS_ROLE}{BACKUP}")
         elif privilege is Privilege.ROOT:
             what = f"request {code}" if shape is None else shape.name.replace("_", " ")
-            raise _denied(name, f"{what} needs the role {ROOT}")
+            raise _denied(name, f"{what}{matched_texts.NEEDS_ROLE}{ROOT}")
         elif privilege is Privilege.OWN:
             own = self.users[name].roles if code == Method.ROLE_GET else (name,)
             if not arguments or arguments[0] not in own:
-                raise _denied(name, f"a look at others needs the role {ROOT}")
+                raise _denied(
+                    name,
+                    f"viewing other users, or roles that this user does not have,{matched_texts.NEEDS_ROLE}{ROOT}",
+                )
 
     def _check_access(self, name: str, code: int, arguments: list[Any], guard: list[Any] | None) -> None:
         permissions = self._permissions_of(name)
@@ -254,7 +262,7 @@ class AuthStore:
         leases = self.leases
         for _, lease in leased(op, arguments) if leases.sessions else ():
             if leases.sessions.get(lease, name) != name and not leases.key_count(lease) and not self._is_root(name):
-                raise _denied(name, f"lease {lease:x} is a session of another user")
+                raise _denied(name, f"lease {lease:x}{matched_texts.SESSION_OF_OTHER_USER}")
 
     def prepare(self, name: str, code: int, arguments: list[Any], budget: SliceBudget) -> Steps[None]:
         """Do the slow parts of a request's permission check ahead of `check`, yielding to the event loop (S39).
@@ -296,7 +304,7 @@ class AuthStore:
     def check_root(self, name: str, what: str) -> None:
         """Check that a user has the role `root`. Raises `ApiError`."""
         if not self._is_root(name):
-            raise _denied(name, f"{what} needs the role {ROOT}")
+            raise _denied(name, f"{what}{matched_texts.NEEDS_ROLE}{ROOT}")
 
     def check_reading(self, name: str, lease: int, keys: Sequence[bytes], budget: SliceBudget) -> Steps[None]:
         """Check in slices that a user may read `keys`, the keys of `lease`. Raises `PermissionDenied`."""
@@ -459,7 +467,9 @@ class AuthStore:
             raise _failed("root user does not have root role")
         if not self.is_enabled:
             if not token_key:
-                raise InvalidArgument("coord: the key for tokens is missing")
+                raise InvalidArgument(
+                    "coord: cannot enable authentication, because the request has no key for signing auth tokens"
+                )
             self.is_enabled = True
             self.token_key = token_key
 
@@ -485,14 +495,17 @@ class AuthStore:
         user = self._user(name)
         if old == OldPassword.ENDS_ALONE:
             if not user.old_generation:
-                raise FailedPrecondition(f"coord: user {name!r} has no old password")
+                raise FailedPrecondition(f"coord: user {name!r} has no old password that is still valid")
             self._set_user(name, evolve(user, old_generation=0, old_password=""))
             return True
         kept = (user.generation, user.password) if old == OldPassword.STAYS and user.password else (0, "")
         if kept[0] and user.old_generation:
             # Only one old password can be kept. Refuse instead of replacing it, because some programs may still use it.
-            remedy = f"end it with 'coord user passwd {name} --end-old'"
-            raise FailedPrecondition(f"coord: user {name!r} has an old password already: {remedy}")
+            remedy = f"first revoke it with 'coord user passwd {name} --end-old'"
+            raise FailedPrecondition(
+                f"coord: user {name!r} already has an old password that is still valid, and only one can be kept: "
+                f"{remedy}"
+            )
         self._set_user(name, User(self.revision + 1, password, user.roles, *kept, user.keys, user.limits))
         return True
 
@@ -503,7 +516,7 @@ class AuthStore:
                 return False
             raise FailedPrecondition(f"coord: this certificate is not registered for user {name!r}")
         if is_registered:
-            _check_limit(user.keys, USER_KEYS_MAX, "certificates of a user")
+            _check_limit(user.keys, USER_KEYS_MAX, "registered certificates per user")
         self._set_user(name, evolve(user, keys=user.keys ^ {key} if key else frozenset()))
         return True
 
@@ -518,7 +531,10 @@ class AuthStore:
         user = self._user(name)
         limits = user.limits.changed(*values)
         if name == ROOT and any(limits):
-            raise FailedPrecondition("coord: the user root has no limits, so that it can always change those of others")
+            raise FailedPrecondition(
+                "coord: cannot set limits for the user root, because root must always be able to change the limits of "
+                "other users"
+            )
         self.limits[name] = limits
         if not any(limits):
             del self.limits[name]
@@ -586,7 +602,7 @@ class AuthStore:
         if before == kind:
             return False
         if before is None:
-            _check_limit(role, PERMISSIONS_MAX, "permissions in a role")
+            _check_limit(role, PERMISSIONS_MAX, "permissions per role")
         role[key, range_end] = kind
         self._save_role(name)
         holders = self._cached_holders(name)
@@ -672,7 +688,7 @@ handler returns True if it changed anything."""
 
 def _check_limit(rows: Sized, limit: int, what: str) -> None:
     if len(rows) >= limit:
-        raise ResourceExhausted(f"coord: there can be {limit} {what}: delete some first")
+        raise ResourceExhausted(f"coord: there can be at most {limit} {what}: delete some first")
 
 
 def _check_keys(name: str, permissions: MergedPermissions, access: Access, start: bytes, end: bytes | None) -> None:
@@ -680,7 +696,7 @@ def _check_keys(name: str, permissions: MergedPermissions, access: Access, start
         keys = (
             _format_key(start) if end == start + b"\0" else f"all keys from {_format_key(start)} to {_format_key(end)}"
         )
-        raise _denied(name, f"it may not {access.name.lower()} {keys}")
+        raise _denied(name, f"this user may not {access.name.lower()} {keys}")
 
 
 def _denied(name: str, reason: str) -> ApiError:

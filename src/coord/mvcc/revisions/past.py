@@ -74,7 +74,7 @@ def diff(machine: StateMachine, key: bytes, range_end: bytes, before: int, after
     if not key:
         raise errors.empty_key()
     if not before:
-        raise errors.InvalidArgument("coord: a diff begins at revision 1 or later")
+        raise errors.InvalidArgument("coord: the start revision of a diff must be at least 1")
     after = after or machine.revision
     if max(before, after) > machine.revision:
         raise errors.future_revision()

@@ -30,10 +30,10 @@ from coord.protocol.ops import AUTH_CHANGES, IMPORTING, Op
 
 REQUIRED_FEATURE: Final[dict[int, tuple[Feature, str]]] = {
     **dict.fromkeys(AUTH_CHANGES, (USERS, "users")),
-    **dict.fromkeys(IMPORTING, (IMPORTS, "imports of this size or with leases")),
-    Op.IMPORT_SPARE: (SPARED_LEASES, "large imports that spare leased keys"),
+    **dict.fromkeys(IMPORTING, (IMPORTS, "large imports and imports with leases")),
+    Op.IMPORT_SPARE: (SPARED_LEASES, "large imports that leave keys with a lease untouched"),
     Op.USER_KEY: (REGISTERED_KEYS, "registered keys"),
-    Op.USER_LIMIT: (USER_LIMITS, "limits of users"),
+    Op.USER_LIMIT: (USER_LIMITS, "per-user limits"),
     Op.REVERT: (REVERTS, "reverts"),
     Op.QUOTA_SET: (QUOTAS, "quotas"),
 }

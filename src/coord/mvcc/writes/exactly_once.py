@@ -34,6 +34,7 @@ Kept = tuple[bytes, Answer]
 """`(digest, answer)` of a write."""
 
 GONE_TEXT: Final = "coord: the write was applied; its answer was too large to keep"
+"""Do not reword this. It is stored in the answers that are kept for retries, and `node/writes/audit.py` compares it."""
 _HASHER: Final = blake2b(digest_size=8)
 """An empty hasher to copy, because copying takes two thirds of the time of constructing a new one."""
 _TRUE: Final = 0xF5
@@ -80,7 +81,9 @@ def answer_gone(revision: int, *, succeeded: bool) -> Answer:
 
 def client_expired() -> ApiError:
     """Return the error for a write from a client id that is not registered, or whose registration was evicted (S17)."""
-    return ClientExpired("coord: the client is not registered (any more); register anew")
+    return ClientExpired(
+        "coord: this client id is not registered, or the cluster has dropped its registration: register again"
+    )
 
 
 @define
@@ -147,17 +150,23 @@ class ClientRecord:
         """Return the recorded answer of a retry, an error for an invalid sequence number, or None for a new write."""
         number = write[0]
         if not number:
-            return InvalidArgument("coord: a registered client's writes are numbered from 1")
+            return InvalidArgument("coord: the sequence number of a registered client's write must be at least 1")
         if number < self.low:
-            return SequenceClosed(f"coord: number {number} is below the client's low, {self.low}")
+            return SequenceClosed(
+                f"coord: the write's sequence number {number} is too old: the client has already closed all numbers "
+                f"below {self.low}"
+            )
         kept = self.answers.get(number)
         if kept is not None:
             write_digest, answer = _kept(number, kept)
             if write_digest != digest(*write[1:]):
-                return SequenceReused(f"coord: number {number} stands for another write")
+                return SequenceReused(f"coord: sequence number {number} was already used for a different write")
             return answer
         if number >= self.low + CLIENT_WINDOW:
-            return SequenceAhead(f"coord: number {number} is {CLIENT_WINDOW} or more above low, {self.low}")
+            return SequenceAhead(
+                f"coord: the write's sequence number {number} is too far ahead: it must be less than {CLIENT_WINDOW} "
+                f"above the client's lowest unanswered number, {self.low}"
+            )
         return None
 
     def keep(self, write: Write, answer: Answer, *, is_txn: bool, is_large: bool) -> None:
@@ -303,4 +312,4 @@ class ClientTable:
 
 def sequence_without_client() -> ApiError:
     """Return the error for a numbered write without a client id. Its sender expects that repeats are recognized."""
-    return InvalidArgument("coord: a numbered write needs a client id")
+    return InvalidArgument("coord: a write with a sequence number requires a client id: register the client first")

@@ -98,10 +98,15 @@ class Imports:
         found = self._open_import(user, lease) or Import(*self._auth_context(user))
         row = encode([puts, others])
         if lease in self.committed or number in found.parts:
-            raise FailedPrecondition(f"coord: the import of lease {lease:x} has part {number} already, or is committed")
+            raise FailedPrecondition(
+                f"coord: cannot add part {number} to the import with lease {lease:x}: it already has that part, or is "
+                "already committed"
+            )
         if self._bytes + len(row) + _ROW_BYTES > IMPORT_BYTES_MAX:
-            most = f"imports can hold {IMPORT_BYTES_MAX // MIB} MiB at once"
-            raise ResourceExhausted(f"coord: {most}: nothing was written; split it, or use 'coord snapshot restore'")
+            most = f"the imports in progress may hold at most {IMPORT_BYTES_MAX // MIB} MiB in total"
+            raise ResourceExhausted(
+                f"coord: {most}: nothing was written; split the import, or use 'coord snapshot restore'"
+            )
         if lease not in self._open:
             self._open[lease] = found
             self._put_head(lease, found)
@@ -137,7 +142,10 @@ class Imports:
         if found is None:
             raise FailedPrecondition(f"coord: no import with lease {lease:x} is open: {IMPORT_AGAIN}")
         if len(found.parts) != count or found.end != count:
-            text = f"coord: the import has {len(found.parts)} parts, not 0 to {count - 1}: {IMPORT_AGAIN}"
+            text = (
+                f"coord: the import is incomplete: it must have the parts 0 to {count - 1}, but has {len(found.parts)} "
+                f"parts: {IMPORT_AGAIN}"
+            )
             raise FailedPrecondition(text)
         found.is_committed = True
         self.committed[lease] = self._open.pop(lease)
