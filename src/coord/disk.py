@@ -28,6 +28,7 @@ from contextvars import ContextVar
 from pathlib import Path
 from typing import Final, Protocol
 
+from coord import matched_texts
 from coord.errors import DataDirBusyError, DataDirError, DiskError, DiskFullError
 from coord.limits import MIB
 from coord.reasons import Reason, ReasonCode
@@ -232,7 +233,9 @@ def disk_error(operation: str, path: Path, error: OSError) -> DiskError:
     if error.errno in _FULL:
         return DiskFullError(f"{operation} {path}: {error.strerror}; free space on this file system or raise its quota")
     if error.errno in _TOO_MANY_OPEN:
-        return DiskFullError(f"{operation} {path}: {error.strerror}; raise the limit (LimitNOFILE=, fs.file-max)")
+        return DiskFullError(
+            f"{operation} {path}: {error.strerror}; raise the limit on open files (LimitNOFILE=, fs.file-max)"
+        )
     return DiskError(f"{operation} {path}: {error.strerror or error}")
 
 
@@ -243,11 +246,11 @@ def remedy_for(cause: BaseException | None) -> str:
             # Advise changing the owner rather than deleting files: a file that belongs to another user may be the
             # node's identity file, and the data cannot be opened without it.
             return (
-                f"; this node runs as user {os.geteuid()}: let it write there. If files of the node belong to another "
-                "user, as after a start with sudo, change their owner with chown"
+                f"; this node runs as user {os.geteuid()}: give that user write access. If the node's files belong to "
+                "another user, for example after a start with sudo, change their owner with chown"
             )
         case errno.EROFS:
-            return "; mount it for writing, and name it in ReadWritePaths= of the systemd unit"
+            return f"; {matched_texts.MOUNT_FOR_WRITING}= of the systemd unit"
         case errno.ENOENT | errno.ENOTDIR | errno.ELOOP:
             return "; mount or create the directory, or choose another one"
         case _:
@@ -499,8 +502,8 @@ def _flock(descriptor: int, path: Path) -> None:
         os.close(descriptor)
         used = f"{path.parent} is in use by process {holder or 'unknown'}"
         if command:
-            raise DataDirBusyError(f"{used}, which runs '{command}': wait until it has ended") from error
-        text = f"{used}: stop it, or choose another data directory if this is to be another node"
+            raise DataDirBusyError(f"{used}, which is running '{command}': wait until it has finished") from error
+        text = f"{used}: stop that process, or choose another data directory if you meant to start a separate node"
         raise DataDirError(Reason(text, ReasonCode.SECOND_PROCESS)) from error
     except OSError as error:
         os.close(descriptor)

@@ -17,6 +17,7 @@ from typing import Any, Final
 from attrs import define, evolve, field, frozen
 from crc32c import crc32c
 
+from coord import matched_texts
 from coord.codec import decode, encode
 from coord.disk import Disk, Lock, remove_if_there
 from coord.errors import DamageError, DataDirError, DataDirSettingError, DecodeError, DiskFullError, NodeError
@@ -71,8 +72,9 @@ ETCD_DATABASE: Final = Path("member", "snap", "db")
 """Where etcd keeps its data in a data directory."""
 
 REJOIN_REMEDY: Final = (
-    "remove this member from the cluster and add it again, but only while the others have a leader (a single node: "
-    "restore a backup). Move its data directory aside and keep it, because it may be the last copy"
+    f"{matched_texts.REMOVE_THIS_MEMBER} add it again, but only while the other members have a leader (in a "
+    "single-node cluster, restore a backup instead). Move its data directory aside and keep it, because it may be the "
+    "last copy"
 )
 
 
@@ -154,7 +156,10 @@ class DataDirectory:
         if self.identity.join_mode is join_mode:
             return
         if self.identity.join_mode is not JoinMode.UNDECIDED:
-            raise ValueError(f"member {self.identity.member:x} is {self.identity.join_mode.name}, not {join_mode.name}")
+            raise ValueError(
+                f"the join mode of member {self.identity.member:x} is already {self.identity.join_mode.name}, and "
+                f"cannot change to {join_mode.name}"
+            )
         self._change(join_mode=join_mode)
 
     def adopt(self, member: int) -> None:
@@ -165,7 +170,9 @@ class DataDirectory:
         if self.identity.member == member:
             return
         if self.identity.is_id_assigned or self.identity.join_mode is not JoinMode.UNDECIDED:
-            raise ValueError(f"this is member {self.identity.member:x}, not {member:x}")
+            raise ValueError(
+                f"cannot adopt the member id {member:x}, because this node is already member {self.identity.member:x}"
+            )
         self._change(member=member, is_id_assigned=True)
 
     def note_peer(self, member: int, incarnation: int, boot: int, nonce: int) -> None:
@@ -386,12 +393,15 @@ def read_data_directory(disk: Disk, path: Path) -> tuple[Identity, PeerHistory]:
     """
     identity = _read_identity(disk, path, NEWEST) if disk.exists(path / IDENTITY_NAME) else None
     if identity is None:
-        why = f"it has no {IDENTITY_NAME} file" if disk.exists(path) else "it is missing"
+        why = f"it has no {IDENTITY_NAME} file" if disk.exists(path) else "it does not exist"
         if any(disk.exists(place / "data.mdb") for place in (path, path / STORE_NAME)):
             why += ". The whole data directory is needed, and data.mdb alone is not enough"
         if disk.exists(path / ETCD_DATABASE):
-            why = f"it is etcd's. 'coord snapshot restore --skip-hash-check {path / ETCD_DATABASE}' takes its data"
-        raise DataDirError(f"{path} is no data directory of coord: {why}")
+            why = (
+                "it is etcd's. To convert its data, run 'coord snapshot restore --skip-hash-check "
+                f"{path / ETCD_DATABASE}'"
+            )
+        raise DataDirError(f"{path} is not a coord data directory: {why}")
     return identity, _read_history(disk, path)
 
 
@@ -465,13 +475,16 @@ def _read_identity(disk: Disk, path: Path, knows: int, *, ignores_others: bool =
         names = names_in(disk, path, ignores_others=ignores_others)
         others = [name for name in names if name not in (LOCK_NAME, IDENTITY_NAME + _PART)]
         if RESTORED_PART in others:
-            raise DataDirError(f"a restore to {path} still runs, or was interrupted: wait for it, or run it again")
+            raise DataDirError(
+                f"a restore to {path} is still running, or was interrupted: wait for it, or run it again"
+            )
         if others:
             raise DamageError(
-                f"{path} holds {', '.join(others[:3])} but no {IDENTITY_NAME} file: it is not a whole data "
-                f"directory; check --data-dir, and put {IDENTITY_NAME} back if it was moved. A new member needs an "
-                "empty directory. If this member has lost the file, move the directory aside, and while the others "
-                "have a leader, remove it from the cluster and add it again (a single node: restore a backup)"
+                f"{path} contains {', '.join(others[:3])} but no {IDENTITY_NAME} file, so it is not a complete data "
+                f"directory; {matched_texts.CHECK_DATA_DIR} {IDENTITY_NAME} back if it was moved. A new member needs "
+                "an empty directory. If this member has lost the file, move the directory aside, and while the other "
+                "members have a leader, remove the member from the cluster and add it again (in a single-node "
+                "cluster, restore a backup instead)"
             )
         return None
     found, *items = _read(disk, path / IDENTITY_NAME)
@@ -482,7 +495,7 @@ def _read_identity(disk: Disk, path: Path, knows: int, *, ignores_others: bool =
             # and the name of a coord release. So this release can always say why it cannot read a newer directory.
             needs, release, *items = items
             if why := why_unreadable(needs, release, newest=knows):
-                raise DataDirError(f"{path} is not for this release: {why}")
+                raise DataDirError(f"{path} cannot be used by this release of coord: {why}")
         elif found == 1:
             # Format 1 lacks the last two fields. It dates from when every cluster was a single node, bootstrapped from
             # its flags.
@@ -513,7 +526,9 @@ def _read_history(disk: Disk, path: Path) -> PeerHistory:
 def _read_known(disk: Disk, path: Path, newest: int) -> list[Any]:
     items = _read(disk, path)
     if items[0] > newest:
-        raise DataDirError(f"{path} has format {items[0]}, but this release only knows {newest}: upgrade")
+        raise DataDirError(
+            f"{path} has format {items[0]}, but this release supports only formats up to {newest}: upgrade coord"
+        )
     return items
 
 
@@ -535,14 +550,14 @@ def _read(disk: Disk, path: Path) -> list[Any]:
 
 
 def _damage(path: Path) -> DamageError:
-    return DamageError(f"{path} is damaged: {REJOIN_REMEDY}")
+    return DamageError(f"{path} is corrupt: {REJOIN_REMEDY}")
 
 
 def _check_owner(path: Path, found: Identity, token_sha256: bytes) -> None:
     if found.token_sha256 != token_sha256:
         raise DataDirSettingError(
-            f"{path} belongs to a cluster with another token: set --initial-cluster-token as it was, or "
-            "choose another --data-dir"
+            f"{path} belongs to a cluster with a different cluster token: set --initial-cluster-token back to its "
+            "previous value, or choose another --data-dir"
         )
 
 

@@ -47,12 +47,14 @@ def copy_gradually(copy: Callable[[int], None], file: File, is_wanted: Callable[
     except RuntimeError as error:
         os.close(source)
         os.close(target)
-        raise DiskFullError(f"store snapshot: {error}; raise the limit of threads") from error
+        raise DiskFullError(f"store snapshot: {error}; raise the limit on threads") from error
     try:
         offset = 0
         while chunks := _read(source):
             if not is_wanted():
-                raise DiskFullError("store snapshot: the store was closed or replaced meanwhile; take it again")
+                raise DiskFullError(
+                    "store snapshot: the store was closed or replaced during the copy; take the snapshot again"
+                )
             began = time.monotonic()
             file.write_synced(offset, chunks)
             offset += sum(map(len, chunks))

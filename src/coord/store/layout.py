@@ -13,6 +13,7 @@ from typing import Final
 
 from crc32c import crc32c
 
+from coord import matched_texts
 from coord.errors import DamageError
 from coord.mvcc.backend import Table
 
@@ -38,8 +39,8 @@ _APPLIED: Final = Struct(">QQ")
 _FORMAT: Final = Struct(">I")
 
 REMEDY: Final = (
-    "this member's data is damaged: keep a copy of its data directory, then remove the member and add it "
-    "again with an empty one, but only while the others have a leader (a single node: restore a backup)"
+    f"this member's data is corrupt: {matched_texts.COPY_THEN_REMOVE} the member and add it again with an empty data "
+    "directory, but only while the other members have a leader (in a single-node cluster, restore a backup instead)"
 )
 
 
@@ -108,7 +109,9 @@ def disorder(name: str) -> DamageError:
 
 def missing(key: int) -> DamageError:
     """Return the error for a record that is in the key index, but not in the store."""
-    return DamageError(f"the store lacks record {key >> 32}.{key & 0xFFFFFFFF}, which is in its index; {REMEDY}")
+    return DamageError(
+        f"the store is missing record {key >> 32}.{key & 4294967295}, although its key index refers to it; {REMEDY}"
+    )
 
 
 def stored_records(records: Sequence[tuple[int, bytes]]) -> tuple[list[bytes], list[bytes]]:

@@ -106,7 +106,9 @@ class Overlay:
         """
         key = revision << 32 | sub
         if key <= self._last_key:
-            raise ValueError(f"record {revision}.{sub} does not come after the last one")
+            raise ValueError(
+                f"record {revision}.{sub} is out of order: it must come after the last record in the store"
+            )
         self._last_key = key
         segment = self.open
         segment.records[key] = record
@@ -119,7 +121,7 @@ class Overlay:
         first = revision << 32
         end = revision + len(records) << 32
         if first <= self._last_key:
-            raise ValueError(f"record {revision}.0 does not come after the last one")
+            raise ValueError(f"record {revision}.0 is out of order: it must come after the last record in the store")
         self._last_key = end - (1 << 32)
         segment = self.open
         segment.records.update(zip(range(first, end, 1 << 32), records, strict=True))
@@ -128,7 +130,7 @@ class Overlay:
     def put_row(self, table: Table, key: bytes, value: bytes | None) -> None:
         """Set a row, or delete it with None."""
         if not 0 < len(key) <= ROW_KEY_BYTES_MAX:
-            raise ValueError(f"a row's key has 1 to {ROW_KEY_BYTES_MAX} bytes, not {len(key)}")
+            raise ValueError(f"the key of a store row must be 1 to {ROW_KEY_BYTES_MAX} bytes long, but is {len(key)}")
         segment = self.open
         segment.rows.setdefault(table, {})[key] = value
         size_bytes = len(key) + len(value or b"") + RECORD_OVERHEAD_BYTES
@@ -145,7 +147,9 @@ class Overlay:
     def seal(self, index: int, term: int) -> None:
         """Record that the changes made so far are the complete result of applying the log up to the entry `index`."""
         if index < self.index:
-            raise ValueError(f"sealed at index {index}, but {self.index} was sealed already")
+            raise ValueError(
+                f"cannot mark the store as applied up to log index {index}, because it is already at index {self.index}"
+            )
         self.index = index
         self.term = term
         segment = self.open
@@ -202,7 +206,7 @@ class Overlay:
         """Drop `segments`, which must be the oldest in the queue, after they have been committed to disk."""
         count = len(segments)
         if any(ours is not theirs for ours, theirs in zip(self.closed, segments, strict=False)):
-            raise ValueError("trimmed segments are not the oldest")
+            raise ValueError("cannot drop these flushed segments from memory, because they are not the oldest ones")
         del self.closed[:count]
         self._closed_bytes = sum(segment.size_bytes for segment in self.closed)
 

@@ -51,7 +51,8 @@ def stopped_cluster(disk: Disk, path: Path) -> int:
     if stopped := read_lineage(disk, path / LINEAGE_NAME).stopped:
         return stopped
     raise DataDirError(
-        f"the cluster of {path} has not stopped for another one: run this where node.cluster.stopped is logged"
+        f"there is nothing to resume, because the cluster in {path} has not stopped in favour of another cluster: run "
+        "this on a node that logs node.cluster.stopped"
     )
 
 

@@ -133,7 +133,7 @@ def _read_records(view: memoryview, count: int) -> tuple[list[Entry], SnapshotMa
     position = 0
     for number in range(count):
         if position + _RECORD.size > len(view):
-            raise MalformedBatch(f"record {number} of {count} is cut off")
+            raise MalformedBatch(f"record {number} of {count} is truncated")
         kind, length, index, term = _RECORD.unpack_from(view, position)
         position += _RECORD.size
         data = bytes(view[position : position + length])
@@ -145,5 +145,5 @@ def _read_records(view: memoryview, count: int) -> tuple[list[Entry], SnapshotMa
         else:
             raise MalformedBatch(f"record {number} of {count} has the unknown kind {kind}")
     if position != len(view):
-        raise MalformedBatch(f"{count} records take {position} bytes, but the batch says {len(view)}")
+        raise MalformedBatch(f"{count} records take {position} bytes, but the batch header says {len(view)}")
     return entries, snapshot

@@ -158,7 +158,10 @@ class SegmentFiles:
         # Law 7: after a failed sync, the contents of the disk are unknown, and a second sync may report success
         # although the data is lost. So the log refuses all further writes.
         if self._has_failed:
-            raise DiskError(f"the log in {self.directory} has failed before: restart the node")
+            raise DiskError(
+                f"the write-ahead log in {self.directory} accepts no more writes after an earlier disk error: restart "
+                "the node"
+            )
 
     def prepare(self) -> None:
         """Create one zero-filled spare file, ready to become a future segment."""

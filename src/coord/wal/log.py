@@ -170,7 +170,10 @@ class Wal:
         goes back, or an entry is larger than a batch can be.
         """
         if hard_state.term < self._hard_state.term:
-            raise ValueError(f"term {hard_state.term} cannot follow term {self._hard_state.term}")
+            raise ValueError(
+                f"cannot write term {hard_state.term} to the log, because it already has the higher term "
+                f"{self._hard_state.term}"
+            )
         job = WriteJob(self._files)
         for group, mark, size in self._groups(entries, snapshot):
             if self._offset + size > self._segments[-1].bytes:
@@ -201,7 +204,7 @@ class Wal:
                 last = last + 1
                 size = grown
             if size > bytes_max or (last == first and snapshot is None):
-                raise ValueError(f"a record of the log is larger than a batch, {bytes_max} bytes, can hold")
+                raise ValueError(f"a log record is larger than the maximum batch size of {bytes_max} bytes")
             yield entries[first:last], snapshot, size
             first = last
             snapshot = None

@@ -72,8 +72,8 @@ class Recovery:
         """
         if not self.start_index <= applied <= self.last_index:
             raise DamageError(
-                f"the log holds entries {self.start_index + 1} to {self.last_index}, but the store ends at "
-                f"{applied}: they do not belong together. {REMEDY}"
+                f"the write-ahead log contains entries {self.start_index + 1} to {self.last_index}, but the store has "
+                f"applied entries up to {applied}: the log and the store do not belong together. {REMEDY}"
             )
 
 
@@ -98,7 +98,10 @@ def recover(
     `DiskFullError` if a new log does not fit; and `DiskError`.
     """
     if segment_bytes % WAL_BLOCK_BYTES or segment_bytes < 2 * WAL_BLOCK_BYTES:
-        raise ValueError(f"a segment of {segment_bytes} bytes is not made of blocks of {WAL_BLOCK_BYTES} bytes")
+        raise ValueError(
+            f"the log segment size must be a multiple of {WAL_BLOCK_BYTES} bytes and at least two such blocks, but is "
+            f"{segment_bytes} bytes"
+        )
     disk.make_directory(directory)
     disk.sync_directory(directory.parent)
     names = disk.list(directory)
@@ -183,7 +186,11 @@ def _read_all(disk: Disk, directory: Path, member: int, numbers: list[int], repl
         last = contents
     if last is not None:
         if last.later is not None:
-            raise damage(last.path, last.end, f"no valid batch, but a valid one follows at offset {last.later}")
+            raise damage(
+                last.path,
+                last.end,
+                f"the batch at this offset is invalid, although a valid batch follows at offset {last.later}",
+            )
         replay.note_tail(last)
     return last
 
@@ -191,7 +198,7 @@ def _read_all(disk: Disk, directory: Path, member: int, numbers: list[int], repl
 def _check_header(contents: Contents, path: Path, number: int, member: int) -> None:
     header = contents.header
     if header.number != number:
-        raise damage(path, 0, f"the header belongs to segment {header.number}, the file name to segment {number}")
+        raise damage(path, 0, f"the header says that this is segment {header.number}, but the file name says {number}")
     if header.member != member:
         raise DataDirError(
             f"{path} is the log of member {header.member:x}, but this is member {member:x}: "
@@ -204,14 +211,14 @@ def _check_successor(directory: Path, last: Contents, header: Header) -> None:
     expected = last.header.number + 1
     if header.number != expected:
         missing = directory / segment_name(expected)
-        raise damage(missing, 0, f"the file is missing, but segment {header.number} exists")
+        raise damage(missing, 0, f"the file is missing, but the later segment {header.number} exists")
     number, crc = last.last_batch
     if (number, crc) != (header.previous_batch, header.previous_crc):
         raise damage(
             last.path,
             last.end,
-            f"the valid batches end with {number} (checksum {crc:08x}), "
-            f"but the next segment says that they end with {header.previous_batch} ({header.previous_crc:08x})",
+            f"the last valid batch is number {number} (checksum {crc:08x}), but the next segment says that it must be "
+            f"number {header.previous_batch} (checksum {header.previous_crc:08x})",
         )
 
 
@@ -247,8 +254,8 @@ class _Replay:
             raise damage(
                 contents.path,
                 0,
-                f"the header says that the log ended at entry {log_end[0]} of term {log_end[1]}, "
-                f"but it ends at {self.shape.last_index} of term {self.shape.last_term}",
+                f"the header says that the log ended at entry {log_end[0]} of term {log_end[1]}, but the earlier "
+                f"segments end at entry {self.shape.last_index} of term {self.shape.last_term}",
             )
         self._hard_state = header.hard_state
         self.segments.append(SegmentInfo(header.number, header.segment_bytes, header.last_index))

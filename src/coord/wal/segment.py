@@ -15,6 +15,7 @@ from typing import Final
 from attrs import field, frozen
 from crc32c import crc32c
 
+from coord import matched_texts
 from coord.errors import DamageError, DataDirError
 from coord.limits import MIB, WAL_BLOCK_BYTES
 from coord.raft.types import HardState
@@ -33,15 +34,15 @@ _NAME: Final = re.compile(r"([0-9a-f]{16})\.wal")
 _SPARE_NAME: Final = re.compile(r"spare-([0-9a-f]{8})\.tmp")
 
 REMEDY: Final = (
-    "Do not edit or remove files of the log: acknowledged writes would be lost. Restore this member from the "
-    "others only while they have a leader: remove it from the cluster, move its data directory aside, and add it "
-    "again. If it is the only one, move the directory aside and restore a backup."
+    f"Do not edit or remove the log's files: acknowledged writes would be lost. {matched_texts.RESTORE_FROM_OTHERS} "
+    "only while they have a leader: remove it from the cluster, move its data directory aside, and add it again. If it "
+    "is the only member, move the directory aside and restore a backup."
 )
 
 
 def damage(path: object, offset: int, found: str) -> DamageError:
     """Return the error for damaged bytes: where they are, what is wrong, and what to do."""
-    return DamageError(f"{path}, offset {offset}: {found}. {REMEDY}")
+    return DamageError(f"the write-ahead log is corrupt at {path}, offset {offset}: {found}. {REMEDY}")
 
 
 def segment_name(number: int) -> str:
@@ -113,12 +114,13 @@ class Header:
             raise damage(path, 0, f"the file ends within its header, after {len(block)} bytes")
         magic, crc, version = _START.unpack_from(block)
         if magic != _MAGIC:
-            raise damage(path, 0, f"this is not a segment header, but the bytes {bytes(magic)!r}")
+            raise damage(path, 0, f"expected a segment header, but found the bytes {bytes(magic)!r}")
         if crc != crc32c(block[_CRC_END:WAL_BLOCK_BYTES]):
             raise damage(path, 0, "the header's checksum is wrong")
         if version > FORMAT_VERSION:
             raise DataDirError(
-                f"{path} has log format {version}, but this coord knows only {FORMAT_VERSION}: upgrade coord first"
+                f"{path} has log format {version}, but this release supports only formats up to {FORMAT_VERSION}: "
+                "upgrade coord first"
             )
         number, size, member, salt, previous_crc, previous_batch, term, vote, commit, index, index_term = (
             _FIELDS.unpack_from(block, _START.size)
@@ -177,7 +179,7 @@ def read_segment(path: object, data: bytes) -> Contents:
     for batch in _batches(path, view, header):
         expected = header.previous_batch + len(batches) + 1
         if batch.number != expected:
-            raise damage(path, end, f"batch {batch.number} stands where batch {expected} belongs")
+            raise damage(path, end, f"expected batch {expected}, but found batch {batch.number}")
         batches.append(batch)
         end += batch.blocks_bytes
     is_torn = end < len(view) and names_segment(view, end, header.number)

@@ -55,15 +55,20 @@ class LogShape:
         first = entries[0][0]
         before = self.last_term if first == self.last_index + 1 else self.term(first - 1)
         if before is None:
-            raise ValueError(f"entry {first} does not follow a log from {self.start_index} to {self.last_index}")
+            raise ValueError(
+                f"cannot append entry {first}: it does not continue the log, which covers indexes {self.start_index} "
+                f"to {self.last_index}"
+            )
         runs = self._runs
         while runs and runs[-1][0] >= first:
             runs.pop()
         for expected, (index, term, _) in enumerate(entries, first):
             if index != expected:
-                raise ValueError(f"entry {index} stands where entry {expected} belongs")
+                raise ValueError(f"expected log entry {expected}, but found entry {index}")
             if term < before:
-                raise ValueError(f"entry {index} has term {term}, but the one before it has term {before}")
+                raise ValueError(
+                    f"entry {index} has term {term}, but the previous log entry has the higher term {before}"
+                )
             if term > before or not runs:
                 runs.append((index, term))
                 before = term

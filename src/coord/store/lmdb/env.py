@@ -78,8 +78,9 @@ def map_bytes_allowed(wanted: int = MAP_BYTES) -> int:
     allowed: int = limit // 4 // MIB * MIB
     if allowed < MAP_BYTES_MIN:
         raise ConfigError(
-            f"the address space is limited to {limit // MIB} MiB, and the store maps a quarter of it: raise "
-            f"the limit (LimitAS= of the systemd unit, ulimit -v) to {4 * MAP_BYTES_MIN // MIB} MiB or more"
+            f"the address space is limited to {limit // MIB} MiB, which is too little, because the store may map only "
+            "a quarter of it: raise the limit (LimitAS= of the systemd unit, ulimit -v) to "
+            f"{4 * MAP_BYTES_MIN // MIB} MiB or more"
         )
     return allowed
 
@@ -120,4 +121,7 @@ def append(txn: Any, database: Any, name: str, keys: Sequence[bytes], values: Se
     """
     _, added = txn.cursor(database).putmulti(zip(keys, values, strict=True), append=True)
     if added != len(keys):
-        raise DamageError(f"store database {name}: it already has a key above {keys[added].hex()}; {REMEDY}")
+        raise DamageError(
+            f"store database {name}: cannot append the key {keys[added].hex()}, because a greater key already exists; "
+            f"{REMEDY}"
+        )

@@ -39,7 +39,7 @@ def lock_store(directory: Path) -> RealLock:
             descriptor = open_descriptor(path, os.O_RDWR | os.O_CREAT)
             undo.callback(os.close, descriptor)
             if not _try_lock(descriptor):
-                remedy = "stop it, or choose another data directory if this is to be another node"
+                remedy = "stop that process, or choose another data directory if you meant to start a separate node"
                 text = f"{directory} is open in another process: {remedy}"
                 raise DataDirError(Reason(text, ReasonCode.SECOND_PROCESS))
             # LMDB in another process would wait for this lock, and then trust the stale table of readers in the file.

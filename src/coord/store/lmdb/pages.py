@@ -50,16 +50,16 @@ def check_pages(data: Buffer, page_bytes: int) -> None:
                 return
             waiting += _referred(data, page_bytes, waiting.pop())
     except struct.error as error:
-        raise MalformedPage(f"a page is damaged ({error})") from error
+        raise MalformedPage(f"an LMDB page is corrupt ({error})") from error
     if waiting:
-        raise MalformedPage("its pages refer to each other in a circle")
+        raise MalformedPage("its LMDB pages refer to each other in a cycle")
 
 
 def _roots(data: Buffer, page_bytes: int) -> list[int]:
     metas = [_META.unpack_from(data, number * page_bytes + _PAGE.size) for number in range(2)]
     magic, version, _, _, free, main, _, _ = max(metas, key=lambda meta: int(meta[-1]))
     if (magic, version) != (_MAGIC, _VERSION):
-        raise MalformedPage("its first pages are not LMDB's")
+        raise MalformedPage("it does not begin with valid LMDB meta pages")
     return _root(free) + _root(main)
 
 
@@ -94,10 +94,10 @@ def _page(data: Buffer, page_bytes: int, number: int) -> tuple[int, int, list[in
     start = number * page_bytes
     named, _, flags, lower, _ = _PAGE.unpack_from(data, start)
     if named != number or not flags & (_BRANCH | _LEAF) or not _PAGE.size <= lower <= page_bytes:
-        raise MalformedPage(f"page {number} is damaged")
+        raise MalformedPage(f"LMDB page {number} is corrupt")
     return start, flags, [_OFFSET.unpack_from(data, start + at)[0] for at in range(_PAGE.size, lower, _OFFSET.size)]
 
 
 def _check_present(data: Buffer, page_bytes: int, number: int, pages: int) -> None:
     if (number + pages) * page_bytes > len(data):
-        raise MalformedPage(f"its last commit refers to page {number + pages - 1}")
+        raise MalformedPage(f"its last commit refers to page {number + pages - 1}, which is beyond the end of the file")

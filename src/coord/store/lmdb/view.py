@@ -160,11 +160,11 @@ class LmdbView:
 
     def abort(self, why: str) -> None:
         """Make further reads from this view fail with the reason `why`, and stop any copy of it that is in progress."""
-        self._failure = self._failure or DiskFullError(f"store snapshot: {why}; take it again")
+        self._failure = self._failure or DiskFullError(f"store snapshot: {why}; take the snapshot again")
 
     def end(self) -> None:
         """Abort the view and end its transaction. Afterwards the LMDB environment may be closed."""
-        self.abort("the store was closed or replaced meanwhile")
+        self.abort("the store was closed or replaced while it was being read")
         with self._lock:
             self._txn.abort()
             if self._copy is not None:

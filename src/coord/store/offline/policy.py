@@ -19,8 +19,9 @@ from coord.store.snapshot.contents import Contents
 
 BUMPED_REVISION_MAX: Final = LONG.floor(LONG.max_s)
 WAIT_FOR_HOLDERS: Final = (
-    "The new cluster does not know who took a lock in the writes that are lost. Wait out the longest TTL of your "
-    "sessions, from the stop of the old cluster, before clients may lock again."
+    "The new cluster does not know about locks that were acquired in the lost writes, so their holders may still be "
+    "active. Before clients may lock again, wait for the longest TTL of your sessions, counted from when the old "
+    "cluster stopped."
 )
 
 
@@ -56,7 +57,10 @@ class Policy:
     def revision_after(self, old: int, now_s: float) -> int:
         """Return the first revision of a new cluster that is made from data at revision `old`. Raises `NodeError`."""
         if self.bump and old + self.bump > BUMPED_REVISION_MAX:
-            raise NodeError(f"--bump-revision={self.bump} leads above revision {BUMPED_REVISION_MAX}: lower it")
+            raise NodeError(
+                f"--bump-revision={self.bump} would raise the revision above the maximum of {BUMPED_REVISION_MAX}: "
+                "use a smaller value"
+            )
         jump = (1 + self.skipped) * JUMP
         chosen = first_revision(self._highest(old), now_s, jump) if self.reads_clock else old + jump
         return max(chosen, old + self.bump)
@@ -74,20 +78,22 @@ class Policy:
         floor = scale.floor(now_s)
         source = self.found_in if self.found > old else "the data"
         if self.revision_after(old, now_s) >= LONG_REVISION_MIN:
-            why = f", as that of {source} has" if max(old, self.found) >= LONG_REVISION_MIN else ""
+            why = f", like the revision of {source}" if max(old, self.found) >= LONG_REVISION_MIN else ""
             yield (
-                f"The revision has more than 14 digits{why}. Lua's clients round such numbers. A later restore or "
-                "recovery from data with shorter revisions needs --long-revisions, or fencing tokens can fall."
+                f"The revision has more than 14 digits{why}. Lua clients round such numbers. If you later restore or "
+                "recover from data with shorter revisions, pass --long-revisions, or fencing tokens can decrease."
             )
         if floor <= highest:
             yield (
-                "Warning: the revision could not follow this host's clock, which is wrong, or behind the revision of "
-                f"{source}. Fencing tokens may be below those of another restore or recovery. Check the clock."
+                "Warning: the new revision could not be derived from this host's clock, because the clock is wrong, "
+                f"or is behind the time that the revision of {source} implies. Fencing tokens may be lower than those "
+                "of another restore or recovery. Check the clock."
             )
         elif (ahead := old + self.bump - floor) > 0:
             yield (
-                f"Warning: --bump-revision puts the revision {ahead / scale.per_s:.0f} s ahead of the clock. "
-                "Another restore within that time can lower fencing tokens, unless it jumps further."
+                "Warning: a restore derives the new revision from the clock, and --bump-revision puts it "
+                f"{ahead / scale.per_s:.0f} s ahead of the clock. Another restore within that time can lower fencing "
+                "tokens, unless it bumps the revision further."
             )
 
     def _highest(self, old: int) -> int:
@@ -101,12 +107,18 @@ class Policy:
         if contents.requires_keys and self.requires_keys is False:
             yield (
                 "Warning: the backup's cluster accepted only registered certificates. These settings are not from "
-                "'coord init', so the new cluster accepts each certificate of its CA."
+                "'coord init', so the new cluster accepts any certificate that its CA has signed."
             )
         if config.host_files is not None and not contents.requires_keys:
-            yield "Warning: the backup accepts each certificate of the CA. 'coord cert require' ends that."
+            yield (
+                "Warning: the backup's cluster accepted any certificate that its CA had signed, and so does the "
+                "restored one. To accept only registered certificates, run 'coord cert require'."
+            )
         if config.client_cert_optional and not contents.auth.is_enabled:
-            yield "Warning: authentication is off in the backup. Until 'coord auth enable', clients need certificates."
+            yield (
+                "Warning: authentication is off in the backup. Until you run 'coord auth enable', clients must present "
+                "certificates."
+            )
 
 
 BY_HAND: Final = Policy()

@@ -39,7 +39,7 @@ from coord.wal.segment import REMEDY as LOG_REMEDY
 _REMEDIES_WITH_QUORUM: Final = (f": {REJOIN_REMEDY}", f"; {REMEDY}", f". {LOG_REMEDY}")
 """Advice at the end of error messages that works only while the other members have a quorum. `open_member` replaces it
 with advice that suits a recovery."""
-_REMEDY: Final = ": take the directory of another member, or restore a backup"
+_REMEDY: Final = ": use the data directory of a different member, or restore a backup"
 
 
 @define
@@ -68,7 +68,7 @@ class ReadOnlyEngine(LmdbEngine):
                     except lmdb.NotFoundError:
                         continue
                 if not {OWN, RECORDS} <= self._databases.keys():
-                    raise DataDirError(f"{self.directory} holds nothing yet")
+                    raise DataDirError(f"{self.directory} contains no data yet")
                 self._records = self._databases[RECORDS]
                 self._check_format()
             except BaseException:
@@ -210,7 +210,7 @@ def _opened(disk: Disk, path: Path) -> Iterator[OfflineMember]:
                     committed_revision = machine.revision
             machine.flush_rows()
             if not machine.cluster_id and not machine.members:
-                raise DataDirError(f"{path} holds nothing yet: its member never came into a cluster")
+                raise DataDirError(f"{path} contains no data yet: its member never joined a cluster")
             yield OfflineMember(path, identity, history, log, engine, store, machine, committed_revision)
         finally:
             engine.close()
@@ -230,7 +230,7 @@ def _open_engine(disk: Disk, directory: Path, marker: tuple[int, int] | None) ->
     if staged.applied() != marker:
         staged.close()
         raise DamageError(
-            f"the log says that a snapshot at index {marker[0]} was installed, but {directory} does not hold it; "
+            f"the log says that a snapshot at index {marker[0]} was installed, but {directory} does not contain it; "
             f"{REMEDY}"
         )
     return staged

@@ -35,7 +35,10 @@ from coord.wal.recovery import recover as recover_log
 def check_recoverable(survivor: OfflineMember) -> None:
     """Raise `DataDirError` if the cluster had removed this member."""
     if survivor.member is None:
-        raise DataDirError(f"{survivor.path} is of a member that its cluster has removed: take that of another member")
+        raise DataDirError(
+            f"{survivor.path} belongs to a member that was removed from its cluster: use the data directory of a "
+            "different member"
+        )
 
 
 def force_new_cluster(

@@ -133,8 +133,8 @@ class _Replay:
         moment = self.moment
         if moment.revision and moment.revision < machine.revision:
             raise NodeError(
-                f"{self.name} has revision {machine.revision} already: for revision {moment.revision}, take an older "
-                "backup"
+                f"{self.name} is already at revision {machine.revision}: to restore revision {moment.revision}, use "
+                "an older backup"
             )
         if not self._is_at_revision() and not self._apply_all():
             self._check_end()
@@ -165,8 +165,8 @@ class _Replay:
                 self._apply(index, term, data, entry)
                 if before < moment.revision < machine.revision:
                     raise NodeError(
-                        f"the cluster has skipped revision {moment.revision}, when it went on in place of another "
-                        f"one: use --at {before}, or a later revision from {machine.revision} on"
+                        f"revision {moment.revision} does not exist, because the cluster skipped it when it took over "
+                        f"from another cluster: use --at {before}, or revision {machine.revision} or later"
                     )
                 if self._is_at_revision():
                     return True
@@ -217,8 +217,9 @@ class _Replay:
     def _check(self, chunk: EntryChunk) -> None:
         if chunk.revision and chunk.revision != self.machine.revision:
             raise DamageError(
-                f"{self.name} and the archive in {self.archive.directory} do not fit: entry {chunk.last_index} made "
-                f"revision {chunk.revision}, but now makes {self.machine.revision}. Take another backup"
+                f"{self.name} and the archive in {self.archive.directory} do not match: log entry {chunk.last_index} "
+                f"originally led to revision {chunk.revision}, but replaying it leads to {self.machine.revision}. Use "
+                "a different backup"
             )
 
     def _check_backup(self, index: int) -> None:
@@ -233,7 +234,7 @@ class _Replay:
                 if number <= index:
                     last_ms = _time_of(read_entry(number, data), chunk, chunk.time_ms) or chunk.time_ms
         if not 0 < last_ms <= self.moment.time_ms:
-            raise NodeError(f"{self.name} is from after {self.moment}: take an older backup")
+            raise NodeError(f"{self.name} was taken after {self.moment}: use an older backup")
 
     def _check_end(self) -> None:
         """Raise `NodeError` if the archive is empty, has a gap, or ends before the restore point."""
@@ -245,19 +246,21 @@ class _Replay:
         damage = f" ({archive.damage})" if archive.damage else ""
         if archive.is_empty:
             raise NodeError(
-                f"the archive in {archive.directory} has no files of the cluster that {self.name} is from{damage}: "
-                "name the --archive-dir of its nodes. A restored cluster is another one, and needs a backup of its own"
+                f"the archive in {archive.directory} has no files from the cluster that {self.name} was taken "
+                f"from{damage}: specify the --archive-dir of that cluster's nodes. A restored cluster counts as a new "
+                "cluster, and needs a backup of its own"
             )
-        until = f" of {time_text(self.time_ms)}" if self.time_ms else ""
-        possible = f"Possible is --at {machine.revision}, the state{until}"
+        until = f" (the state at {time_text(self.time_ms)})" if self.time_ms else ""
+        possible = f"You can restore up to --at {machine.revision}{until}"
         if later:
             raise NodeError(
-                f"the archive in {archive.directory} lacks the entries {missing} to {later - 1} of the log{damage}. "
-                f"{possible}; or add the files of other members, or take a later backup"
+                f"the archive in {archive.directory} is missing log entries {missing} to {later - 1}{damage}. "
+                f"{possible}; to get further, add the archive files of other members, or use a later backup"
             )
         if moment != RestorePoint():
             raise NodeError(
-                f"the archive in {archive.directory} ends before {moment}{damage}. {possible}; or add later files"
+                f"the archive in {archive.directory} ends before {moment}{damage}. {possible}; to get further, add "
+                "later archive files"
             )
 
 

@@ -248,8 +248,8 @@ def check_free(disk: Disk, path: Path, *, ignores_others: bool = False) -> None:
     names = set(names_in(disk, path, ignores_others=ignores_others)) if path.is_dir() else {path.name}
     if names - {LOCK_NAME} and not (RESTORED_PART in names and names <= _LEFTOVERS):
         raise DataDirError(
-            f"{path} is not empty, and a restore makes a new data directory: choose another --data-dir. To replace one "
-            "member of a running cluster, use 'coord member remove' and 'coord member add' instead"
+            f"{path} is not empty, but a restore must create a new data directory: choose another --data-dir. To "
+            "replace one member of a running cluster, use 'coord member remove' and 'coord member add' instead"
         )
 
 

@@ -27,8 +27,10 @@ def resume_cluster(path: Path, nonce: int, *, is_forced: bool) -> int:
     disk = RealDisk()
     cluster_id = stopped_cluster(disk, path)
     if not _is_in_use(path):
-        hint = "start it and the other members of its cluster, and run this again. They serve nobody until then"
-        raise DataDirError(f"nothing was changed, because the node of {path} does not run: {hint}")
+        hint = (
+            "start it and the other members of its cluster, and run this again. They will not serve clients until then"
+        )
+        raise DataDirError(f"nothing was changed, because the node that uses {path} is not running: {hint}")
     deadline = time.monotonic() + ANSWER_TIMEOUT_S
     with creating_for_owner(path), requesting(disk, path, nonce, is_forced=is_forced) as answer:
         chown_to_owner(path)
@@ -40,7 +42,7 @@ def resume_cluster(path: Path, nonce: int, *, is_forced: bool) -> int:
                 raise DataDirError(f"nothing was changed, because {refusal}")
             if time.monotonic() >= deadline:
                 hint = "check that it runs coord 0.6 or later, and that its disk is not full"
-                raise DataDirError(f"nothing was changed, because the node of {path} does not answer: {hint}")
+                raise DataDirError(f"nothing was changed, because the node that uses {path} did not respond: {hint}")
             time.sleep(_POLL_S)
     return cluster_id
 

@@ -45,10 +45,15 @@ class UnfinishedImports:
                 # kept.
                 self._is_kept = any(key[ID_KEY.size :])
                 if self._is_kept:
-                    self.notes.append("An import was written in part. The cluster writes the rest when it starts.")
+                    self.notes.append(
+                        "The data contains a partly applied import. The cluster applies the rest when it starts."
+                    )
                     yield self._head
                 else:
-                    self.notes.append("An import had written nothing yet, and is left out. Repeat it if you want it.")
+                    self.notes.append(
+                        "The data contains an unfinished import that had not written any keys yet, so it was dropped. "
+                        "Run the import again if you need it."
+                    )
                 self._head = None
             if self._is_kept:
                 yield key, row

@@ -120,7 +120,7 @@ class BackupJob:
         reader = _MetaReader()
         try:
             if read_snapshot(disk, series.part, reader, self._between_chunks) != head or reader.meta is None:
-                raise DamageError(f"{series.part} cannot be read back as it was written: check its disk")
+                raise DamageError(f"{series.part} failed verification after it was written: check its disk")
         except BaseException:
             disk.remove(series.part)
             raise

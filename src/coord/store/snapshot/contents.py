@@ -104,8 +104,8 @@ class ContentsCollector:
             self.meta = read_meta(values[0][CHECKSUM_BYTES:])
             if self.meta.cluster_version > NEWEST:
                 raise TooNewError(
-                    f"{self.name} is of a cluster with version {self.meta.cluster_version}, but coord "
-                    f"{__version__} only knows {NEWEST}"
+                    f"{self.name} comes from a cluster with cluster version {self.meta.cluster_version}, but coord "
+                    f"{__version__} supports only versions up to {NEWEST}"
                 )
         elif name == Table.AUTH:
             self._auth.load(_rows(keys, values))
@@ -122,7 +122,9 @@ class ContentsCollector:
     def result(self, head: SnapshotHead) -> Contents:
         """Return the summary of the snapshot, once all its pairs have been passed to `put`."""
         if self.meta is None:
-            raise DataDirError(f"{self.name} is the snapshot of a node without a cluster: it holds nothing")
+            raise DataDirError(
+                f"{self.name} contains no data: it is a snapshot of a node that had not joined a cluster"
+            )
         return Contents(head, self.meta, self._keys.total(), (), self._auth, self._requires_keys)
 
 

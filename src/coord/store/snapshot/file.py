@@ -191,7 +191,7 @@ def _packed(items: Sequence[bytes]) -> Sequence[bytes]:
 def _unpack_lengths(lengths: bytes, data: bytes) -> tuple[int, ...]:
     sizes: tuple[int, ...] = struct_unpack(f">{len(lengths) // 4}I", lengths)
     if sum(sizes) != len(data):
-        raise ValueError("lengths do not add up")
+        raise ValueError("the lengths recorded in a chunk do not match its data")
     return sizes
 
 
@@ -218,7 +218,9 @@ def scan_snapshot(read: Read, name: str, consumer: PairConsumer | None = None, p
     try:
         return _scan(read, name, consumer, pause)
     except (DecodeError, ValueError, TypeError, IndexError, AttributeError, StructError, NotCbor) as error:
-        raise DamageError(f"{name} is not a complete snapshot: {error}; fetch or take it again") from error
+        raise DamageError(
+            f"{name} is not a complete snapshot: {error}; copy the file again, or take a new snapshot"
+        ) from error
 
 
 def _scan(read: Read, name: str, consumer: PairConsumer | None, pause: Pause) -> SnapshotHead:
@@ -228,7 +230,9 @@ def _scan(read: Read, name: str, consumer: PairConsumer | None, pause: Pause) ->
     version, rest_of_head = _read_head(head)
     try:
         if version > SNAPSHOT_FORMAT:
-            raise TooNewError(f"{name} has snapshot format {version}, but this release only knows {SNAPSHOT_FORMAT}")
+            raise TooNewError(
+                f"{name} has snapshot format {version}, but this release supports only formats up to {SNAPSHOT_FORMAT}"
+            )
         index, term = rest_of_head[:2]
         pairs, size, sha256 = _scan_chunks(chunks, size, name, consumer, pause)
     except TooNewError as error:
@@ -237,7 +241,7 @@ def _scan(read: Read, name: str, consumer: PairConsumer | None, pause: Pause) ->
         remedy = f"use coord {release} or later" if type(release) is str else "upgrade"
         raise DataDirError(f"{error}: {remedy}") from None
     if read(1):
-        raise ValueError(f"it goes on after its tail at offset {size}")
+        raise ValueError(f"it has extra data after its trailer, at offset {size}")
     return SnapshotHead(index, term, pairs, size, sha256)
 
 
@@ -253,31 +257,34 @@ def _scan_chunks(
         part, *items = decode(payload)
         if part == "tail":
             if items != [count, sha256]:
-                raise ValueError("its tail does not match its content")
+                raise ValueError("the count or checksum in its trailer does not match its content")
             return count, end, sha256
         if part not in CONTENT:
             # The chunk's checksum was correct, so an unknown database name means a newer release, and not corruption.
-            raise TooNewError(f"{name} is of a later release, and this one does not know its part {part!r}")
+            raise TooNewError(
+                f"{name} was written by a later release of coord, and this release does not support its section "
+                f"{part!r}"
+            )
         key_lengths, keys, value_lengths, values = items
         key_sizes = _unpack_lengths(key_lengths, keys)
         value_sizes = _unpack_lengths(value_lengths, values)
         if len(key_sizes) != len(value_sizes):
-            raise ValueError("there are not as many values as keys")
+            raise ValueError("a chunk has different numbers of keys and values")
         count += len(key_sizes)
         if consumer is not None:
             consumer.put(part, _unpack(key_sizes, keys), _unpack(value_sizes, values))
         size = end
         pause()
-    raise ValueError(f"it ends at offset {size}, and its tail is missing")
+    raise ValueError(f"it ends at offset {size}, and its trailer is missing")
 
 
 def _read_head(payload: bytes) -> tuple[int, list[Any]]:
     """Decode a snapshot's head chunk, and return its format version and the items that follow the version."""
     if not payload:
-        raise ValueError("its head is missing")
+        raise ValueError("its header is missing")
     kind, version, *rest = decode(payload)
     if kind != "head" or type(version) is not int:
-        raise ValueError("its head is missing")
+        raise ValueError("its header is missing")
     return version, rest
 
 
@@ -285,20 +292,20 @@ def _chunks(read: Read, digest: Any) -> Iterator[tuple[bytes, bytes, int]]:
     """Verify each chunk's checksum, and yield `(SHA-256 of all bytes before it, its payload, offset of its end)`."""
     magic = read(len(MAGIC))
     if magic != MAGIC:
-        raise ValueError("it does not begin like a snapshot" if magic else "it is empty")
+        raise ValueError("it does not start with the signature of a snapshot file" if magic else "it is empty")
     digest.update(magic)
     offset = len(MAGIC)
     while frame := read(_FRAME.size):
         if len(frame) < _FRAME.size:
-            raise ValueError(f"it ends within a chunk at offset {offset}")
+            raise ValueError(f"it is truncated in the middle of the chunk at offset {offset}")
         length, checksum = _FRAME.unpack(frame)
         if length > _CHUNK_BYTES_MAX:
             raise ValueError(f"its chunk at offset {offset} is too long")
         payload = read(length)
         if len(payload) < length:
-            raise ValueError(f"it ends within a chunk at offset {offset}")
+            raise ValueError(f"it is truncated in the middle of the chunk at offset {offset}")
         if crc32c(payload) != checksum:
-            raise ValueError(f"its chunk at offset {offset} is damaged")
+            raise ValueError(f"its chunk at offset {offset} has a wrong checksum")
         before = digest.digest()
         digest.update(frame)
         digest.update(payload)

@@ -32,7 +32,7 @@ class SnapshotJob:
     def head(self) -> SnapshotHead:
         """The metadata of the written snapshot file. Raises `RuntimeError` before `run` has returned."""
         if self._head is None:
-            raise RuntimeError("the snapshot is not written yet")
+            raise RuntimeError("the snapshot has not been written yet")
         return self._head
 
     @property
@@ -110,8 +110,8 @@ class InstallJob:
             head = read_snapshot(self._disk, self._path, stage, self._new_pause())
             if (head.index, head.term) != (self._index, self._term):
                 raise DamageError(
-                    f"{self._path} is a snapshot at index {head.index} of term {head.term}, not at index "
-                    f"{self._index} of term {self._term}"
+                    f"{self._path} is a snapshot at index {head.index} of term {head.term}, but was expected to be at "
+                    f"index {self._index} of term {self._term}"
                 )
             stage.finish(head.index, head.term)
         finally:
@@ -126,7 +126,7 @@ def publish(disk: Disk, part: Path, head: SnapshotHead, pause: Pause) -> Path:
     try:
         found = read_snapshot(disk, part, pause=pause)
         if found != head:
-            raise DamageError(f"{part} is damaged; take the snapshot again")
+            raise DamageError(f"{part} is corrupt; take the snapshot again")
     except DamageError:
         disk.remove(part)
         raise

@@ -134,20 +134,21 @@ class ArchiveFile:
         """
         magic = self.read(len(MAGIC))
         if magic != MAGIC:
-            raise DamageError(f"{self.name} {'does not begin like an archive file' if magic else 'is empty'}")
+            raise DamageError(f"{self.name} {'is not a coord archive file' if magic else 'is empty'}")
         self.offset = len(MAGIC)
         payload = self._payload()
         try:
             kind, version, *rest = decode(payload)
             if kind != "head" or type(version) is not int:
-                raise ValueError("another kind of chunk")
+                raise ValueError("the first chunk is not a header")
             if version > ARCHIVE_FORMAT:
                 raise DataDirError(
-                    f"{self.name} has archive format {version}, but this release only knows {ARCHIVE_FORMAT}: upgrade"
+                    f"{self.name} has archive format {version}, but this release supports only formats up to "
+                    f"{ARCHIVE_FORMAT}: upgrade coord"
                 )
             cluster_id, member = rest
         except (DecodeError, ValueError, TypeError) as error:
-            raise self._damage("is no head") from error
+            raise self._damage("is not a valid file header") from error
         self.offset += _FRAME.size + len(payload)
         return Origin(cluster_id, member)
 
@@ -158,7 +159,7 @@ class ArchiveFile:
             try:
                 chunk = _decode_chunk(payload)
                 if chunk.first_index <= last_index:
-                    raise ValueError("earlier entries follow later ones")
+                    raise ValueError("its log entries are out of order")
             except (DecodeError, ValueError, TypeError, OverflowError, StructError) as error:
                 raise self._damage(f"is malformed: {error}") from error
             last_index = chunk.last_index
@@ -171,19 +172,21 @@ class ArchiveFile:
         if not frame:
             return b""
         if len(frame) < _FRAME.size:
-            raise self._damage("is cut off")
+            raise self._damage("is truncated")
         length, checksum = _FRAME.unpack(frame)
         if not 0 < length <= _CHUNK_BYTES_MAX:
-            raise self._damage("has an impossible length")
+            raise self._damage("has an invalid length")
         payload = self.read(length)
         if len(payload) < length:
-            raise self._damage("is cut off")
+            raise self._damage("is truncated")
         if crc32c(payload) != checksum:
             raise self._damage("has a wrong checksum")
         return payload
 
     def _damage(self, what: str) -> DamageError:
-        return DamageError(f"{self.name} is of no use from offset {self.offset} on: what is there {what}")
+        return DamageError(
+            f"the archive file {self.name} is corrupt from offset {self.offset} on: the chunk at that offset {what}"
+        )
 
 
 def _decode_chunk(payload: bytes) -> EntryChunk:
@@ -191,7 +194,7 @@ def _decode_chunk(payload: bytes) -> EntryChunk:
     sizes = struct_unpack(f">{len(lengths) // 4}I", lengths)
     terms = (run_term for run_term, count in runs for _ in repeat(None, count))
     if not sizes or sum(sizes) != len(data):
-        raise ValueError("lengths do not add up")
+        raise ValueError("the recorded lengths of its entries do not match its data")
     datas = map(BytesIO(data).read, sizes)
     entries = list(zip(range(index, index + len(sizes)), terms, datas, strict=True))
     return EntryChunk(time_ms, revision, (term, checksum), entries)
