@@ -26,6 +26,7 @@ import trio
 from attrs import define, field, frozen
 from websockets.utils import accept_key
 
+from coord import matched_texts
 from coord.config.addresses import is_certified
 from coord.limits import CLOSE_TIMEOUT_S, FRAME_BYTES_MAX, HANDSHAKE_TIMEOUT_S, HTTP_HEAD_BYTES_MAX, PROGRESS_BYTES
 from coord.reasons import Reason, ReasonCode
@@ -156,10 +157,16 @@ class AllowedNames:
         """Raise `RefusedError` unless a certificate with these names is allowed."""
         if self.hosts and self.hosts.isdisjoint(_host_names(hosts)):
             named = ", ".join(sorted(hosts)) or "no host"
-            text = f"this node takes no certificate for {named}: see {self.flags}-hostname"
+            text = (
+                f"this node {matched_texts.TAKES_NO_CERTIFICATE} for {named}, because it accepts only the hosts listed "
+                f"in {self.flags}-hostname"
+            )
             raise RefusedError(403, Reason(text, ReasonCode.TLS_SETTINGS))
         if self.common_names and common_name not in self.common_names:
-            text = f"this node takes no certificate with the common name {common_name!r}: see {self.flags}-cn"
+            text = (
+                f"this node {matched_texts.TAKES_NO_CERTIFICATE} with the common name {common_name!r}, because it "
+                f"accepts only the names listed in {self.flags}-cn"
+            )
             raise RefusedError(403, Reason(text, ReasonCode.TLS_SETTINGS))
 
 
@@ -236,7 +243,7 @@ class Router:
                 sock, received = await self._start_tls(sock)
                 link = await self._route(sock, received, scope)
             if scope.cancelled_caught:
-                self.on_refused(peer, 408, "no complete request in time")
+                self.on_refused(peer, 408, "timed out waiting for a complete HTTP request")
         except (BrokenPipeError, ConnectionResetError):
             pass  # not worth reporting: a starting kube-apiserver abandons dozens of connection attempts
         except OSError as error:
@@ -265,7 +272,7 @@ class Router:
             if not head:
                 return None
             if not self.allows_plain and not isinstance(sock, TlsSocket):
-                raise RefusedError(400, "this port takes only TLS: use https://")
+                raise RefusedError(400, f"this port {matched_texts.TAKES_ONLY_TLS}: use https://")
             if head == _HTTP2_PREFACE or (isinstance(sock, TlsSocket) and sock.has_chosen_http2):
                 return await self._route_http2(sock, head + received)
             await self._check_key(sock)
@@ -282,7 +289,11 @@ class Router:
             self.on_answered(peer_name(sock), request.path, response.status)
             await self._send_page(sock, _encode(response, head), scope)
         except HeadTooLargeError:
-            await self._refuse(sock, head, RefusedError(431, f"a head may have {HTTP_HEAD_BYTES_MAX} bytes"))
+            await self._refuse(
+                sock,
+                head,
+                RefusedError(431, f"the request line and headers must not exceed {HTTP_HEAD_BYTES_MAX} bytes"),
+            )
         except RefusedError as error:
             await self._refuse(sock, head, error)
         return None
@@ -309,7 +320,7 @@ class Router:
         over HTTP/1.1.
         """
         if not self.accepts_http2:
-            raise RefusedError(505, "this port takes only HTTP/1.1 now")
+            raise RefusedError(505, "this port currently accepts only HTTP/1.1")
         has_pages = False
         try:
             await self._check_key(sock)
@@ -404,7 +415,7 @@ class Router:
         if isinstance(sock, TlsSocket) and (names := sock.names()) is not None:
             self.allowed.check(names, sock.common_name())
         elif self.requires_certificate and not self.waives_certificate():
-            text = "this node wants a certificate from each client: give one, with --cert and --key"
+            text = f"this node {matched_texts.WANTS_CERTIFICATE} from each client: specify one with --cert and --key"
             raise RefusedError(403, Reason(text, ReasonCode.TLS_SETTINGS))
 
     def _check_host_and_origin(self, request: HttpRequest, sock: socket.socket) -> None:
@@ -421,7 +432,9 @@ class Router:
         if host is None or "*" in self.hosts:  # h11 accepts a missing Host only in HTTP/1.0, which browsers do not use
             return
         if not self._is_own_host(host):
-            raise RefusedError(403, f"host {host!r} is not this server's: see --host-whitelist")
+            raise RefusedError(
+                403, f"host {host!r} is not a known name of this server: to allow it, add it to --host-whitelist"
+            )
 
     def _check_own_origin(self, request: HttpRequest, sock: socket.socket) -> None:
         """Raise `RefusedError` unless the request's origin is this server's own web UI.
@@ -433,7 +446,7 @@ class Router:
         if not self.has_page or not _is_same_origin(request, "https" if isinstance(sock, TlsSocket) else "http"):
             raise RefusedError(403, f"{refusal}: see --cors")
         if not self._is_own_host(request.headers["host"]):
-            raise RefusedError(403, f"{refusal}: name its host in --host-whitelist")
+            raise RefusedError(403, f"{refusal}: to allow it, add its host to --host-whitelist")
         if not self.lets_page_call and self.is_api(request.path):
             raise RefusedError(403, f"{refusal}: see --ui")
 
@@ -445,10 +458,12 @@ class Router:
     def _check_upgrade(self, request: HttpRequest) -> None:
         headers = request.headers
         if request.path != "/":
-            raise RefusedError(404, "links are opened at path /")
+            raise RefusedError(404, "WebSocket connections are accepted only at the path /")
         check_handshake(request)
         if self.subprotocol not in _tokens(headers.get("sec-websocket-protocol", "")):
-            text = f"ask for WebSocket subprotocol {self.subprotocol} (header Sec-WebSocket-Protocol)"
+            text = (
+                f"the client must request the WebSocket subprotocol {self.subprotocol} (header Sec-WebSocket-Protocol)"
+            )
             raise RefusedError(400, f"{text}; {self.hint}" if self.hint else text)
 
 
@@ -456,13 +471,17 @@ def check_handshake(request: HttpRequest) -> None:
     """Raise `RefusedError` unless a request for a WebSocket is a valid handshake."""
     headers = request.headers
     if request.method != "GET" or "transfer-encoding" in headers or headers.get("content-length", "0") != "0":
-        raise RefusedError(400, "a WebSocket handshake is a GET without a body")
+        raise RefusedError(400, "a WebSocket handshake must be a GET request without a body")
     if headers.get("sec-websocket-version") != "13":
-        text = "WebSocket version 13 is spoken here"
+        text = "only WebSocket version 13 is supported"
         raise RefusedError(426, text, ("Upgrade", "websocket"), ("Sec-WebSocket-Version", "13"))
     values = [headers.get(f"sec-websocket-{name}", "") for name in ("key", "protocol", "extensions")]
     if "sec-websocket-key" not in headers or not "".join(values).isascii():
-        raise RefusedError(400, "not a WebSocket handshake: it needs a Sec-WebSocket-Key, and headers in ASCII")
+        raise RefusedError(
+            400,
+            "invalid WebSocket handshake: it must have a Sec-WebSocket-Key header, and its WebSocket headers must be "
+            "ASCII",
+        )
 
 
 def handshake_answer(key: str, subprotocol: str) -> bytes:
@@ -504,7 +523,7 @@ _parse_cached: Final = lru_cache(maxsize=16)(_parse_uncached)
 def request_of(event: h11.Request) -> HttpRequest:
     """Convert an h11 request to an `HttpRequest`. Raises `RefusedError` for a bad HTTP version or target."""
     if event.http_version not in (b"1.0", b"1.1"):
-        raise RefusedError(505, "HTTP/1.1 is spoken here")
+        raise RefusedError(505, "unsupported HTTP version: use HTTP/1.1")
     headers: dict[str, str] = {}
     for raw_name, raw_value in event.headers:
         name = raw_name.decode("ascii")
@@ -516,7 +535,9 @@ def request_of(event: h11.Request) -> HttpRequest:
         headers["host"] = absolute[1]
         target = absolute[2]
         if not absolute[1] or "@" in absolute[1]:
-            raise RefusedError(400, "the target of the request names no host, or a user")
+            raise RefusedError(
+                400, "invalid request target: an absolute URL must contain a host, and must not contain a user name"
+            )
     if event.http_version == b"1.0":
         headers.pop("upgrade", None)  # RFC 9110 §7.8: ignore Upgrade in HTTP/1.0
     return _request(event.method.decode("ascii"), target, headers)

@@ -88,7 +88,7 @@ class Lookup:
                     raise
         if not may_block:
             DESCRIPTORS.close(self._write_fd)
-            raise OSError("can't start a thread to look up the name")
+            raise OSError("cannot start a thread to resolve the host name")
         self._run()
 
     def _run(self) -> None:
@@ -100,7 +100,7 @@ class Lookup:
         except OSError as error:
             self.result = error
         except UnicodeError as error:
-            self.result = OSError(f"no name of a host: {error}")
+            self.result = OSError(f"invalid host name: {error}")
         finally:
             if _pending.get(self._key) is self:
                 del _pending[self._key]

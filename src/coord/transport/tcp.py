@@ -64,7 +64,7 @@ async def connect(host: str, port: int, *, may_block: bool = True, resolver: Res
             sock.close()
         raise
     if not found:
-        raise failures[-1] from ExceptionGroup("all addresses have failed", failures)
+        raise failures[-1] from ExceptionGroup("could not connect to any address of the host", failures)
     for sock in found[1:]:
         sock.close()
     return found[0]

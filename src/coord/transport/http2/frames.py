@@ -107,7 +107,10 @@ def goaway(last_stream: int, code: int, reason: str) -> bytes:
 def word(payload: bytes) -> int:
     """Return the integer in a four-byte payload. Raises `ConnectionFault` if the payload has another size."""
     if len(payload) != _WORD.size:
-        raise ConnectionFault(FRAME_SIZE_ERROR, f"a frame that holds one number has {len(payload)} bytes, not 4")
+        raise ConnectionFault(
+            FRAME_SIZE_ERROR,
+            f"the payload of a RST_STREAM or WINDOW_UPDATE frame must be 4 bytes long, but is {len(payload)}",
+        )
     return int.from_bytes(payload, "big")
 
 

@@ -57,7 +57,7 @@ class HeaderTable:
         try:
             return self._decode(block)
         except (ValueError, IndexError) as error:
-            raise ConnectionFault(COMPRESSION_ERROR, f"a header block cannot be read: {error}") from None
+            raise ConnectionFault(COMPRESSION_ERROR, f"cannot decode an HPACK header block: {error}") from None
 
     def _decode(self, block: bytes) -> list[Field]:
         fields: list[Field] = []
@@ -75,7 +75,7 @@ class HeaderTable:
                     index, at = _long_integer(block, at, index)
                 fields.append(known[index])
             elif byte == 0x80:
-                raise ValueError("there is no field 0")
+                raise ValueError("index 0 is not a valid header field index")
             elif byte & 0x40:
                 field, at = self._literal(block, at, byte & 0x3F, 0x3F)
                 self._insert(field)
@@ -83,13 +83,15 @@ class HeaderTable:
             elif byte & 0x20:
                 size, at = _long_integer(block, at, 0x1F) if byte & 0x1F == 0x1F else (byte & 0x1F, at)
                 if fields or size > HEADER_TABLE_BYTES:
-                    raise ValueError("the table's size changes within the block, or beyond what was allowed")
+                    raise ValueError(
+                        "a dynamic table size update is not at the start of the block, or exceeds the allowed size"
+                    )
                 self._bytes_max = size
                 self._evict()
             else:
                 field, at = self._literal(block, at, byte & 0x0F, 0x0F)
                 fields.append(field)
-        raise ValueError(f"it has more than {_FIELDS_MAX} fields")
+        raise ValueError(f"the block has more than {_FIELDS_MAX} header fields")
 
     def _literal(self, block: bytes, at: int, index: int, most: int) -> tuple[Field, int]:
         """Decode the literal header field at offset `at`, and return it with the offset that follows it.
@@ -126,7 +128,7 @@ def _long_integer(block: bytes, at: int, number: int) -> tuple[int, int]:
         number += (byte & 0x7F) << shift
         if byte < 0x80:
             return number, at
-    raise ValueError("a number is too large")
+    raise ValueError("an encoded integer is too large")
 
 
 def _string(block: bytes, at: int) -> tuple[str, int]:
@@ -138,6 +140,6 @@ def _string(block: bytes, at: int) -> tuple[str, int]:
         size, at = _long_integer(block, at, size)
     end = at + size
     if end > len(block):
-        raise ValueError("a string is longer than the block")
+        raise ValueError("a string extends beyond the end of the block")
     data = block[at:end]
     return (huffman.decode(data) if byte & 0x80 else data.decode("latin-1")), end

@@ -72,7 +72,7 @@ class _Steps(dict[int, tuple[int, str]]):
                 text += _CODES[left]
                 left = 1
         if left >> 30:
-            raise ValueError("a code that stands for nothing")
+            raise ValueError("a string contains an invalid Huffman code")
         self[key] = left, text
         return left, text
 
@@ -88,5 +88,5 @@ def decode(data: bytes) -> str:
         left, text = _steps[left << 8 | byte]
         texts.append(text)
     if left not in _PADDINGS:
-        raise ValueError("the last code is cut")
+        raise ValueError("a Huffman-encoded string is truncated or has invalid padding")
     return "".join(texts)

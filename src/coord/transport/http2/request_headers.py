@@ -55,7 +55,9 @@ class PlainRequest(NamedTuple):
 
 
 Head = Request | PlainRequest | Refusal
-TRAILERS: Final = Refusal(INTERNAL, "a request needs pseudo-headers", reset_code=PROTOCOL_ERROR)
+TRAILERS: Final = Refusal(
+    INTERNAL, "the request has no HTTP/2 pseudo-headers, such as :method and :path", reset_code=PROTOCOL_ERROR
+)
 """The sentinel for any valid header block without pseudo-headers. Such a block is fine as a request's trailers, but is
 refused as its first block."""
 
@@ -130,25 +132,25 @@ def _interpret(fields: list[Field]) -> Head:
     """Validate decoded header fields, from which `grpc-timeout` was removed, and return the request or a refusal."""
     size_bytes = sum(len(name) + len(value) + _FIELD_BYTES for name, value in fields)
     if size_bytes > HTTP2_HEADER_BYTES_MAX:
-        return Refusal(RESOURCE_EXHAUSTED, f"the headers of a call may take {HTTP2_HEADER_BYTES_MAX} bytes")
+        return Refusal(RESOURCE_EXHAUSTED, f"the headers of a gRPC call must not exceed {HTTP2_HEADER_BYTES_MAX} bytes")
     metadata: dict[str, str] = {}
     has_regular = False
     for name, value in fields:
         if name.startswith(":"):
             if has_regular or name not in _PSEUDO or name in metadata:
-                return _malformed(f"{name} is unknown, doubled or out of place")
+                return _malformed(f"the pseudo-header {name} is unknown, is repeated, or follows a regular header")
         elif name in _CONNECTION_HEADERS or name != name.lower() or not name:
-            return _malformed(f"HTTP/2 has no header {name!r}")
+            return _malformed(f"the header {name!r} is not allowed in HTTP/2")
         else:
             has_regular = True
         if _FORBIDDEN_IN_VALUE.search(value) or (name == "te" and value != "trailers"):
-            return _malformed(f"HTTP/2 forbids this value of {name}")
+            return _malformed(f"the value of the header {name} is not allowed in HTTP/2")
         metadata.setdefault(name, value)
     if _PSEUDO.isdisjoint(metadata):
         return TRAILERS
     method, scheme, path = (metadata.pop(name, "") for name in (":method", ":scheme", ":path"))
     if not (method and scheme and path):
-        return _malformed("a request needs :method, :scheme and :path")
+        return _malformed("a request must have the pseudo-headers :method, :scheme and :path")
     content_type = metadata.get("content-type", "")
     if content_type.partition(";")[0].partition("+")[0] != "application/grpc":
         return _plain_request(method, path, metadata, size_bytes)
@@ -164,9 +166,9 @@ def _interpret(fields: list[Field]) -> Head:
 
 def _plain_request(method: str, target: str, headers: dict[str, str], size_bytes: int) -> PlainRequest | Refusal:
     if size_bytes > HTTP_HEAD_BYTES_MAX:
-        return Refusal(RESOURCE_EXHAUSTED, f"a head may have {HTTP_HEAD_BYTES_MAX} bytes", "431")
+        return Refusal(RESOURCE_EXHAUSTED, f"the request headers must not exceed {HTTP_HEAD_BYTES_MAX} bytes", "431")
     if not _LENGTH.fullmatch(headers.get("content-length", "0")):
-        return _malformed("content-length is no number")
+        return _malformed("content-length is not a valid number")
     if ":authority" in headers:
         headers["host"] = headers.pop(":authority")
     return PlainRequest(method, target, headers)

@@ -121,7 +121,7 @@ def inflate(data: bytes, bytes_max: int) -> Generator[None, None, bytes | None]:
             if len(message) > bytes_max:
                 return None
             if inflater.unused_data:
-                raise zlib.error("data follows the end of the gzip")
+                raise zlib.error("extra data after the end of the gzip stream")
         if not inflater.eof:
             raise zlib.error("unexpected EOF")
     except zlib.error as error:

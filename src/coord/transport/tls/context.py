@@ -168,7 +168,7 @@ def load_crl(context: ssl.SSLContext, settings: ServerTls) -> ssl.SSLContext:
         # intermediate CA would go unnoticed.
         context.options |= ssl.OP_NO_TICKET
     elif crl_file:
-        _load_ca(context, crl_file, "it holds no CRL")
+        _load_ca(context, crl_file, "the file contains no revocation list (CRL)")
         context.verify_flags |= ssl.VERIFY_CRL_CHECK_LEAF
     return context
 
@@ -226,7 +226,10 @@ def read_pem(file: str | Path) -> bytes:
     with Path(file).open("rb") as opened:
         data = opened.read(_FILE_BYTES_MAX + 1)
     if len(data) > _FILE_BYTES_MAX:
-        raise OSError(errno.EFBIG, f"it has more than {_FILE_BYTES_MAX // MIB} MiB, too much for certificates or a key")
+        raise OSError(
+            errno.EFBIG,
+            f"the file is larger than {_FILE_BYTES_MAX // MIB} MiB, which is too large for certificates or a key",
+        )
     return data
 
 
@@ -247,7 +250,7 @@ def _stamp(file: str) -> tuple[int, int, int] | None:
     return found.st_mtime_ns, found.st_ino, found.st_size
 
 
-def _load_ca(context: ssl.SSLContext, file: str, otherwise: str = "it holds no CA certificate") -> None:
+def _load_ca(context: ssl.SSLContext, file: str, otherwise: str = "the file contains no CA certificate") -> None:
     try:
         data = read_pem(file)
         otherwise = pem_flaw(data) or otherwise
@@ -262,10 +265,12 @@ def _load_ca(context: ssl.SSLContext, file: str, otherwise: str = "it holds no C
 
 def _load_certificate(context: ssl.SSLContext, cert_file: str, key_file: str) -> None:
     if not cert_file or not key_file:
-        raise ValueError("a certificate needs its key: give both files")
+        raise ValueError("a certificate and its private key must be used together: specify both files")
 
     def refuse() -> NoReturn:
-        raise ValueError(f"{key_file}: the key is encrypted: store it without a password, readable by its user alone")
+        raise ValueError(
+            f"{key_file}: the key is encrypted: store it without a password, in a file that only its owner can read"
+        )
 
     flaws = []
     for file in (cert_file, key_file):
@@ -280,8 +285,11 @@ def _load_certificate(context: ssl.SSLContext, cert_file: str, key_file: str) ->
         if reason == "KEY_VALUES_MISMATCH":
             raise ValueError(f"{key_file}: this key does not belong to the certificate in {cert_file}") from None
         if reason.endswith(("KEY_TOO_SMALL", "MD_TOO_WEAK")):
-            raise ValueError(f"{cert_file}: its key or its signature is too weak for TLS: make a new one") from None
-        unknown = f"{cert_file} and {key_file}: no certificate with its key in PEM format"
+            raise ValueError(
+                f"{cert_file}: its key or signature algorithm is too weak for TLS: create a new one with a stronger "
+                "key and hash"
+            ) from None
+        unknown = f"{cert_file} and {key_file}: found no certificate with its private key in PEM format"
         raise ValueError(_why(error, "; ".join(flaws) or unknown)) from None
 
 

@@ -48,7 +48,7 @@ def items(der: bytes) -> Iterator[tuple[int, bytes]]:
             size = int.from_bytes(der[at : at + digits], "big")
             at = at + digits
         if at + size > len(der):
-            raise ValueError("an item is cut off")
+            raise ValueError("a DER element is truncated")
         yield tag, der[at : at + size]
         at += size
 

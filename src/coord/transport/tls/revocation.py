@@ -16,7 +16,7 @@ from attrs import frozen
 from coord.transport.tls.der import SEQUENCE, blocks, items
 
 _INTEGER: Final = b"\x02"
-_NO_CRL: Final = "it holds no whole CRL, in DER or PEM"
+_NO_CRL: Final = "the file contains no complete revocation list (CRL) in DER or PEM format"
 _TIMES: Final = {0x17: "%y%m%d%H%M%SZ", 0x18: "%Y%m%d%H%M%SZ"}
 """The DER tags of UTCTime and GeneralizedTime, each with its `strptime` format."""
 

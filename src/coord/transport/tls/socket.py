@@ -8,11 +8,12 @@ import ssl
 from contextlib import suppress
 from typing import Any, Final
 
+from coord import matched_texts
 from coord.errors import ConnectionCause
 from coord.reasons import Reason, ReasonCode
 from coord.runtime import real_time
 from coord.runtime.current import current_loop
-from coord.transport.link import TlsFailed
+from coord.transport.link import THIS_SIDES_CERTIFICATE, TlsFailed
 from coord.transport.tls.der import key_of
 
 _READ_BYTES: Final = 64 * 1024
@@ -28,33 +29,39 @@ _NAME_CHARACTERS_MAX: Final = 200
 """The names from a certificate that failed verification are cut to this many characters in error messages."""
 _UNKNOWN_CA: Final = "is signed by a CA that is not trusted here: add the certificate of that CA to the CA file"
 _VERIFY_ERRORS: Final = {
-    3: "cannot be checked, because there is no CRL of its CA here",
+    3: "cannot be checked, because this side has no CRL from its CA",
     9: "is not valid yet: compare the clocks of both machines",
-    10: "has expired: renew it there",
+    10: "has expired: renew it on the other side",
     12: "cannot be checked, because the CRL has expired: renew the CRL",
     18: _UNKNOWN_CA,
     19: _UNKNOWN_CA,
     20: _UNKNOWN_CA,
     21: _UNKNOWN_CA,
     23: "was revoked",
-    26: "is not made for this use: members need one for both servers and clients, as 'coord cert' makes",
+    26: (
+        "does not allow this key usage: members need one that is valid for both server and client authentication, such "
+        "as 'coord cert' creates"
+    ),
 }
 """Maps OpenSSL's certificate verification codes to phrases that follow "the certificate of the other side"."""
 _NAME_MISMATCH: Final = (62, 64)
 _REASONS: Final = {
-    "CERTIFICATE_REQUIRED": "the other side wants a certificate, and got none",
+    "CERTIFICATE_REQUIRED": f"the other side {matched_texts.WANTS_CERTIFICATE}, and got none from this side",
     # Go programs send this alert for any problem with a certificate. The text lists the most common cause first: a
     # wrong CA file.
     "BAD_CERTIFICATE": (
-        "the other side refused this side's certificate: it does not trust the CA that signed it, "
-        "or the certificate lacks the name that was called, or it is not valid yet or has expired"
+        f"the other side refused {THIS_SIDES_CERTIFICATE}: it does not trust the CA that signed it, or the "
+        "certificate is not for the host name that it connected to, or it is not valid yet or has expired"
     ),
-    "UNKNOWN_CA": "the other side does not know the CA that signed this side's certificate: it must trust that CA",
-    "CERTIFICATE_EXPIRED": "this side's certificate has expired: renew it",
-    "CERTIFICATE_REVOKED": "this side's certificate was revoked: get another one",
-    "CERTIFICATE_UNKNOWN": "the other side refused this side's certificate, and may say why in its log",
-    "UNSUPPORTED_CERTIFICATE": "this side's certificate is not made for this use: clients, servers or both",
-    "PEER_DID_NOT_RETURN_A_CERTIFICATE": "the other side has no certificate, and needs one here",
+    "UNKNOWN_CA": f"the other side does not know the CA that signed {THIS_SIDES_CERTIFICATE}: it must trust that CA",
+    "CERTIFICATE_EXPIRED": f"{THIS_SIDES_CERTIFICATE} has expired: renew it",
+    "CERTIFICATE_REVOKED": f"{THIS_SIDES_CERTIFICATE} was revoked: get a new one",
+    "CERTIFICATE_UNKNOWN": f"the other side refused {THIS_SIDES_CERTIFICATE}, and may say why in its log",
+    "UNSUPPORTED_CERTIFICATE": (
+        f"{THIS_SIDES_CERTIFICATE} does not allow this key usage: check whether it is valid for client "
+        "authentication, server authentication or both"
+    ),
+    "PEER_DID_NOT_RETURN_A_CERTIFICATE": "the other side presented no certificate, but this side requires one",
     "WRONG_VERSION_NUMBER": "the other side does not speak TLS",
     "RECORD_LAYER_FAILURE": "the other side does not speak TLS",
     "HTTP_REQUEST": "the other side does not speak TLS",
@@ -79,7 +86,10 @@ def explain(error: ssl.SSLError, host: str | None = None) -> str:
     """Return in plain words why a handshake or a connection failed. `host` is the server that was called."""
     if isinstance(error, ssl.SSLCertVerificationError):
         if error.verify_code in _NAME_MISMATCH:
-            return f"the certificate of the other side is not for {host}: it must have that name, or call another one"
+            return (
+                f"the certificate of the other side is not for {host}: add that name to it, or connect using a name "
+                "that it has"
+            )
         fault = _VERIFY_ERRORS.get(error.verify_code, f"is not accepted: {error.verify_message}")
         return f"the certificate of the other side {fault}"
     if isinstance(error, HANG_UPS):
@@ -116,7 +126,7 @@ def _describe_certificate(tls: Any) -> str:
     subject, issuer = (", ".join(value for part in found[side] for _, value in part) for side in ("subject", "issuer"))
     names = ", ".join(name for kind, name in found.get("subjectAltName", ()) if kind in _HOSTS)
     quoted = [repr(text[:_NAME_CHARACTERS_MAX]) for text in (subject, names, issuer)]
-    return " (it is of {}, for {}, from {}, and valid until {})".format(*quoted, found["notAfter"])
+    return " (subject {}, host names {}, issuer {}, valid until {})".format(*quoted, found["notAfter"])
 
 
 class TlsSocket(socket.socket):

@@ -258,7 +258,7 @@ class WebSocketLink(SocketStream):
             if opcode is Opcode.BINARY or opcode is Opcode.CONT:
                 self._add_fragment(bytes(frame.data), frame.fin)  # type: ignore[union-attr]
             elif opcode is Opcode.TEXT:
-                self._fail(CLOSE_UNSUPPORTED, "text messages are not part of the protocol, send binary ones")
+                self._fail(CLOSE_UNSUPPORTED, "WebSocket text messages are not supported: send binary messages")
             elif opcode is not Opcode.CLOSE:
                 self._control_frames += 1
                 if opcode is Opcode.PONG and frame.data == _TIMED_PING:  # type: ignore[union-attr]
@@ -278,7 +278,7 @@ class WebSocketLink(SocketStream):
             self._fragments = []
         self._fragments.append(data)
         if len(self._fragments) > FRAGMENTS_PER_MESSAGE:
-            self._fail(CLOSE_TOO_BIG, f"a message in more than {FRAGMENTS_PER_MESSAGE} fragments")
+            self._fail(CLOSE_TOO_BIG, f"a message must not be split into more than {FRAGMENTS_PER_MESSAGE} fragments")
         elif is_last:
             self._inbox.append(b"".join(self._fragments))
             self._fragments = None
@@ -361,6 +361,6 @@ class WebSocketLink(SocketStream):
                 self._partial_since = tick
                 self._partial_bytes = size_bytes
             elif tick - self._partial_since > _MESSAGE_COMPLETE_TICKS:
-                reason = f"a message was not completed, and has hardly grown for {MESSAGE_COMPLETE_TIMEOUT_S:g} s"
+                reason = f"a partly received message has made almost no progress for {MESSAGE_COMPLETE_TIMEOUT_S:g} s"
                 self._fail(CLOSE_POLICY, reason)
         super().on_tick(tick)
