@@ -24,12 +24,12 @@ import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
-from contextvars import ContextVar
 from pathlib import Path
 from typing import Final, Protocol
 
 from coord import matched_texts
 from coord.errors import DataDirBusyError, DataDirError, DiskError, DiskFullError
+from coord.helpers.ownership import give_to_owner, giving_to, new_owner
 from coord.limits import MIB
 from coord.reasons import Reason, ReasonCode
 
@@ -47,8 +47,6 @@ _WRITE_AND_SYNC: Final[int] = getattr(os, "RWF_DSYNC", 0)
 _FULL_SYNC: Final[int] = getattr(fcntl, "F_FULLFSYNC", 0)
 _BUFFERS_MAX: Final = 1024
 """The most buffers that one `pwritev` call accepts (IOV_MAX on Linux and macOS)."""
-_OWNER: Final[ContextVar[tuple[int, int] | None]] = ContextVar("owner", default=None)
-"""The user and the group that get each new file, within `creating_for_owner`."""
 
 
 class File(Protocol):
@@ -197,26 +195,15 @@ def creating_for_owner(directory: Path) -> Iterator[None]:
     Root often runs a restore or a recovery for a node that runs as another user. Changing the owners at the end is not
     enough: the command can be cut off before that, and the node then starts with files that it cannot read.
     """
-    owner = None
-    if os.geteuid() == 0:
-        try:
-            status = directory.stat()
-        except OSError as error:
-            raise disk_error("look for", directory, error) from error
-        owner = status.st_uid, status.st_gid
-    token = _OWNER.set(owner)
-    try:
+    if os.geteuid() != 0:
         yield
-    finally:
-        _OWNER.reset(token)
-
-
-def give_to_owner(path: Path) -> None:
-    """Within `creating_for_owner`, change the owner of `path`, which was just created. Raises `OSError`."""
-    if (owner := _OWNER.get()) is not None:
-        status = path.lstat()
-        if (status.st_uid, status.st_gid) != owner:
-            os.chown(path, *owner, follow_symlinks=False)
+        return
+    try:
+        status = directory.stat()
+    except OSError as error:
+        raise disk_error("look for", directory, error) from error
+    with giving_to(status.st_uid, status.st_gid):
+        yield
 
 
 def create_for_owner(path: Path) -> None:
@@ -224,7 +211,7 @@ def create_for_owner(path: Path) -> None:
 
     Call this before a library opens the file, because the library would create it and write to it in one step.
     """
-    if _OWNER.get() is not None and not os.path.lexists(path):
+    if new_owner() is not None and not os.path.lexists(path):
         RealDisk().create(path).close()
 
 
@@ -399,8 +386,10 @@ class RealDisk:
     def make_directory(self, path: Path) -> None:
         """Create the directory if it is missing, with permissions for its owner only."""
         try:
+            is_new = not path.exists()
             path.mkdir(DIRECTORY_MODE, exist_ok=True)
-            give_to_owner(path)
+            if is_new:
+                give_to_owner(path)
         except OSError as error:
             raise disk_error("make directory", path, error) from error
         note_write_ended()

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
+from coord.helpers.ownership import give_to_owner
 from coord.helpers.windows import IS_WINDOWS
 
 
@@ -20,6 +21,7 @@ def write_atomically(path: Path, text: str, mode: int, owner: tuple[int, int] = 
         with os.fdopen(os.open(part, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
             if owner != (-1, -1):  # call fchown only if needed: coord's systemd unit forbids it
                 os.fchown(file.fileno(), *owner)
+            give_to_owner(part)
             if not IS_WINDOWS:
                 os.fchmod(file.fileno(), mode)
             file.write(text.encode())

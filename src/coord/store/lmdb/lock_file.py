@@ -15,8 +15,9 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Final
 
-from coord.disk import RealLock, create_for_owner, disk_error, give_to_owner, open_descriptor
+from coord.disk import RealLock, create_for_owner, disk_error, open_descriptor
 from coord.errors import DataDirError
+from coord.helpers.ownership import give_to_owner
 from coord.reasons import Reason, ReasonCode
 
 TEMPORARY: Final = "data.copy"

@@ -16,6 +16,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric.types import CertificateIssuerPrivateKeyTypes
 
+from coord.helpers.ownership import give_to_owner
 from coord.tools.cert_subjects import CA_DAYS, CERTIFICATE_DAYS, LOOPBACK_HOSTS, read_host
 from coord.tools.certs.issue import ALWAYS, KeyPair, is_signed, key_matches, make_ca, make_node
 from coord.tools.certs.verify import why_refused
@@ -261,7 +262,9 @@ def _claim(path: Path) -> None:
 
 def _stage(path: Path, data: bytes, undo: ExitStack) -> Path:
     """Write `data` to a temporary file next to `path`, and return that file's path. `undo` deletes it on failure."""
-    path.parent.mkdir(parents=True, exist_ok=True)
+    if not path.parent.is_dir():
+        path.parent.mkdir(parents=True, exist_ok=True)
+        give_to_owner(path.parent)
     if path.is_dir():
         raise IsADirectoryError(EISDIR, os.strerror(EISDIR), str(path))
     fresh = path.with_name(f".{path.name}.{token_hex(4)}")
@@ -269,6 +272,7 @@ def _stage(path: Path, data: bytes, undo: ExitStack) -> Path:
     descriptor = os.open(fresh, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode)
     undo.callback(fresh.unlink, missing_ok=True)
     with os.fdopen(descriptor, "wb") as file:
+        give_to_owner(fresh)
         file.write(data)
         file.flush()
         os.fsync(descriptor)

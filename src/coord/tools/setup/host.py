@@ -6,7 +6,7 @@ import fcntl
 import os
 import ssl
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext, suppress
 from pathlib import Path
 from typing import Final, TypeVar
 
@@ -15,7 +15,9 @@ from attrs import define
 from coord.client.connection.profile import Profile
 from coord.client.sync.client import BlockingClient, connect_sync
 from coord.config import ServeConfig, Url, read_file
+from coord.disk import creating_for_owner
 from coord.errors import ConnectionFailed, CoordError
+from coord.helpers.ownership import give_to_owner
 from coord.tools.certs.cluster_ca import sign_root
 from coord.tools.errors import CommandError, NotYetError
 from coord.tools.setup import exchange, process
@@ -181,6 +183,13 @@ class Host:
         """Return the ids of the node's user and group, or -1 for those of this process."""
         return self.systemd.owner() if self.systemd else (-1, -1)
 
+    def keeping_owner(self) -> AbstractContextManager[None]:
+        """Return a context in which root's new files go to the owner of `--dir`, also those of the node that it runs.
+
+        With systemd, the node runs as its own user, and the settings and the CA stay root's.
+        """
+        return nullcontext() if self.systemd else creating_for_owner(self.layout.home)
+
     @property
     def url(self) -> Url:
         """Where clients reach this host."""
@@ -250,4 +259,5 @@ def make_directory(path: Path, mode: int) -> None:
     if not path.exists():
         make_directory(path.parent, 0o755)
         path.mkdir(mode, exist_ok=True)
+        give_to_owner(path)
         path.chmod(mode)

@@ -90,7 +90,7 @@ class Recovery(Host):
         `confirm` is called first and may raise to abort. `force` then rewrites the data directory.
         """
         was_running = self.is_running()
-        with self.stopped():
+        with self.stopped(), self.keeping_owner():
             try:
                 self._recover_data(confirm, force)
             except (CommandError, NodeError, KeyboardInterrupt):

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import shutil
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager, nullcontext, suppress
 from hashlib import sha256
 from pathlib import Path
 from typing import Final
@@ -53,7 +53,8 @@ class Setup(Host):
         self, show: Callable[[Sequence[Token]], None], backup: Backup | None = None, ca: tuple[str, str] | None = None
     ) -> None:
         """Create a new cluster, and `show` join tokens for two more hosts. `ca` is a saved CA's certificate and key."""
-        with self._begin("init", replaces=backup is not None):
+        is_restore = backup is not None
+        with self._begin("init", replaces=is_restore), self.keeping_owner() if is_restore else nullcontext():
             self._check_ca(ca)
             if backup is not None:
                 self._restore(backup, ca)
