@@ -13,6 +13,7 @@ from typing import BinaryIO, Final
 
 from coord.cli.catalog import WITH_QUEUES_AND_JOBS, left_alone_fields, left_alone_lines, spared
 from coord.cli.command import Command
+from coord.cli.commands.backups.packed_files import START_BYTES, packing_of
 from coord.cli.flags import Flag, Parsed, duration_value, text_value
 from coord.cli.global_flags import Settings
 from coord.cli.output.printer import Report
@@ -25,7 +26,7 @@ from coord.tools.bucket.url import is_bucket_url
 from coord.tools.errors import EXIT_INPUT, CommandError, bad_arguments
 from coord.tools.importer.batch import batch
 from coord.tools.importer.json_lines import read_pairs
-from coord.tools.importer.json_text import HEAD_BYTES, is_binary
+from coord.tools.importer.json_text import is_binary
 from coord.tools.importer.keys import ImportResult, import_keys
 
 _RUNNING_ETCD_FLAGS: Final = (
@@ -125,7 +126,11 @@ def _opened(name: str) -> AbstractContextManager[BinaryIO]:
 
 def _import_file(file: BinaryIO, name: str, line: Parsed, settings: Settings) -> ImportResult:
     is_dry_run = line.on("dry-run")
-    if name != "-" and _is_snapshot(file):
+    start = b"" if name == "-" else _start_of(file)
+    if packing := packing_of(start):
+        text = f"cannot import {name}, because {packing.description}: nothing was written"
+        raise CommandError(text, status=EXIT_INPUT, hint=packing.hint(name, "> UNPACKED"))
+    if is_binary(start):
         from coord.tools.importer.etcd_snapshot import import_etcd  # imported lazily: it loads server code
 
         connect = partial(settings.client, exactly_once=True)
@@ -142,9 +147,9 @@ def _import_file(file: BinaryIO, name: str, line: Parsed, settings: Settings) ->
     return result
 
 
-def _is_snapshot(file: BinaryIO) -> bool:
-    # Only a regular file is checked for a snapshot header. Reading the start of a pipe would consume its first lines.
-    return stat.S_ISREG(os.fstat(file.fileno()).st_mode) and is_binary(os.pread(file.fileno(), HEAD_BYTES, 0))
+def _start_of(file: BinaryIO) -> bytes:
+    # Only a regular file is checked for a header. Reading the start of a pipe would consume its first lines.
+    return os.pread(file.fileno(), START_BYTES, 0) if stat.S_ISREG(os.fstat(file.fileno()).st_mode) else b""
 
 
 import_ = Command(

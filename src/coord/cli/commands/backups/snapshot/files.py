@@ -4,14 +4,15 @@ from __future__ import annotations
 
 import io
 import random
+import shlex
 import sys
-import tarfile
 import tempfile
 from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager, nullcontext
 from pathlib import Path
 from typing import BinaryIO, Final
 
+from coord.cli.commands.backups.packed_files import START_BYTES, packing_of
 from coord.cli.commands.backups.snapshot.bucket import Stored, list_hint, pointing_to_list
 from coord.cli.flags import Parsed
 from coord.disk import RealDisk, creating_for_owner
@@ -49,15 +50,8 @@ def locate(name: str | Stored) -> str | Stored:
     return Stored.find(name) if isinstance(name, str) and is_url(name) else name
 
 
-_START_BYTES: Final = 512
-"""How much of a file is read to tell its kind. A tar archive begins with a header of this size."""
 _SPARE_BYTES: Final = 256 * MIB
 _FOREIGN: Final = (
-    (0, b"\x1f\x8b", "it is compressed", "gunzip < {0} | coord snapshot verify -"),
-    (0, b"\xfd7zXZ\0", "it is compressed by xz", "unpack it first: xzcat {0} | coord snapshot verify -"),
-    (0, b"BZh", "it is compressed by bzip2", "unpack it first: bzcat {0} | coord snapshot verify -"),
-    (0, b"\x28\xb5\x2f\xfd", "it is compressed by zstd", "unpack it first: zstdcat {0} | coord snapshot verify -"),
-    (0, b"PK\x03\x04", "it is a zip archive", "unpack it first: unzip {0}"),
     (0, b"age-encryption.org", "it is encrypted", "age -d -i KEY {0} | coord snapshot verify -"),
     (0, b"{", "it looks like keys exported as JSON", "coord import {0}"),
     (
@@ -89,7 +83,7 @@ def open_snapshot(name: str | Stored, *, is_checked: bool = True) -> Iterator[tu
     path = Path(name)
     if path.is_dir():
         has_backups = bool(backups_among(one.name for one in path.glob("*")))
-        hint = list_hint(name) if has_backups else "coord recover --show " + name
+        hint = list_hint(name) if has_backups else f"coord recover --show {shlex.quote(name)}"
         raise CommandError(f"{name} is a directory, not a snapshot file", hint=hint)
     with path.open("rb") as file, pointing_to_list(str(path.parent)) if backups_among([path.name]) else nullcontext():
         if not file.seekable():
@@ -106,7 +100,7 @@ def _piped(pipe: BinaryIO, name: str, is_checked: bool) -> Iterator[Read]:
 
     An etcd snapshot needs random access, so it is first copied to a temporary file.
     """
-    start = pipe.read(_START_BYTES)
+    start = pipe.read(START_BYTES)
     _refuse_foreign(name, start, "FILE")
     if not is_like_meta(start):
         first = io.BytesIO(start)
@@ -137,26 +131,17 @@ def _piped(pipe: BinaryIO, name: str, is_checked: bool) -> Iterator[Read]:
 def refuse_foreign_file(file: BinaryIO, name: str, name_in_hint: str) -> None:
     """Raise `CommandError` if a seekable file is of a kind that is often mistaken for a snapshot. Else rewind it."""
     file.seek(0)
-    _refuse_foreign(name, file.read(_START_BYTES), name_in_hint)
+    _refuse_foreign(name, file.read(START_BYTES), name_in_hint)
     file.seek(0)
 
 
-def _is_tar(start: bytes) -> bool:
-    # Check the header's checksum. The word that marks a tar archive comes so late that a snapshot can have it there.
-    try:
-        tarfile.TarInfo.frombuf(start, "utf-8", "surrogateescape")
-    except tarfile.HeaderError:
-        return False
-    return True
-
-
 def _refuse_foreign(name: str, start: bytes, file: str) -> None:
-    # Test for tar first, because such an archive begins with a file's name, which can look like other magic bytes.
-    if _is_tar(start):
-        raise CommandError(f"{name} is not a snapshot: it is a tar archive", hint=f"unpack it first: tar -xf {file}")
+    if packing := packing_of(start):
+        hint = packing.hint(file, "| coord snapshot verify -")
+        raise CommandError(f"{name} is not a snapshot: {packing.description}", hint=hint)
     for offset, magic, what, remedy in _FOREIGN:
         if start.startswith(magic, offset):
-            raise CommandError(f"{name} is not a snapshot: {what}", hint=remedy.format(file))
+            raise CommandError(f"{name} is not a snapshot: {what}", hint=remedy.format(shlex.quote(file)))
 
 
 def read_etcd(file: BinaryIO, name: str, *, is_checked: bool) -> EtcdSnapshot | None:
