@@ -53,6 +53,9 @@ WAITS_FOR: Final = " waits for "
 """`coord renumber` since 0.5 takes these words in the answer of `/readyz` to mean that the node has no quorum. No other
 reason in that answer may gain them."""
 
+WITHOUT_LOCKS: Final = " without locks"
+"""Ends the `kind` of suppressed log lines about leases that held no lock. `coord explain` since 0.8 looks for it."""
+
 # Refusals of a connection, which clients and nodes find in the body of an HTTP response.
 
 TAKES_ONLY_TLS: Final = "takes only TLS"

@@ -71,7 +71,7 @@ class OverviewResponse:
     state: str
     """`healthy`, `degraded` or `unavailable`."""
     summary: str
-    """The state in words, such as "Healthy: one more member may fail"."""
+    """The state in words, such as "Healthy: the cluster can tolerate one member failure"."""
     may_fail: int
     """How many voters can stop before the quorum is lost. It is below 0 without a quorum."""
     node: str

@@ -13,7 +13,6 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from collections.abc import Callable, Hashable
-from typing import Final
 
 from attrs import define, field
 
@@ -27,10 +26,6 @@ from coord.limits import (
 )
 from coord.node.core.ports import Log
 from coord.types import host_of, program_of
-
-WITHOUT_LOCKS: Final = " without locks"
-"""Appended to the `kind` of rate-limited lines about leases that hold no locks. Do not reword it: `coord explain` since
-0.8 looks for this suffix (`observe/explain/counted_lines.py`)."""
 
 
 @define(eq=False)

@@ -10,15 +10,13 @@ from collections.abc import Callable, Iterator
 from math import inf
 from typing import Final
 
+from coord.matched_texts import WITHOUT_LOCKS
 from coord.observe.explain.event import Event, show_second
 from coord.observe.explain.logs import Logs, count_text
 
 COUNTED: Final = "log.rate.reached"
 _TOO_MANY_LINES: Final = "clients caused too many lines of"
 """`is_about_counted_lines` recognizes the sentence by these words, so that a node can hide it from other users."""
-WITHOUT_LOCKS: Final = " without locks"
-"""Ends the `kind` of suppressed lines about leases that held no lock. Must not be reworded: `coord explain` since 0.8
-looks for it in the logs."""
 
 
 def counted_lines(

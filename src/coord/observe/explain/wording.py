@@ -17,7 +17,7 @@ from coord.observe.explain.logs import Finding, Logs, RiskyAdvice
 from coord.observe.explain.present import Present
 
 _LOSES_DATA: Final = re.compile(
-    r"coord recover|member remove|snapshot restore|restore a backup|replace (it\b|them\b|the others)"
+    r"coord recover|member remove|snapshot restore|restore a backup|delete pvc|replace (it\b|them\b|the others)"
     r"|\b(remove|replace) (the|this|that) member|\b(delete|empty|remove|wipe) [\w '-]{0,20}dir",
     re.IGNORECASE,
 )

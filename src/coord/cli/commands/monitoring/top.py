@@ -193,7 +193,7 @@ top = Command(
     """,
     examples="""
     coord top
-    coord top | head -1                          # Healthy: one more member may fail
+    coord top | head -1                          # Healthy: the cluster can tolerate one member failure
     coord top -w json
     """,
 )

@@ -3,12 +3,18 @@
 from __future__ import annotations
 
 import os
+from typing import TYPE_CHECKING
 
 from coord.cli.command import Command, Group
 from coord.cli.flags import Flag, Parsed
 from coord.cli.global_flags import Settings
 from coord.cli.stdio import show
-from coord.tools.errors import bad_arguments
+from coord.errors import InvalidArgument, Kind
+from coord.tools.errors import CommandError, bad_arguments
+
+if TYPE_CHECKING:
+    from coord.client.responses import AuthResponse
+    from coord.client.sync.client import BlockingClient
 
 _TYPES = ("read", "write", "readwrite")
 
@@ -70,10 +76,17 @@ def _grant(line: Parsed, settings: Settings) -> None:
     if allows.lower() not in _TYPES:
         raise bad_arguments(f"invalid permission type: {allows}", f"the type must be one of {', '.join(_TYPES)}")
     key, prefix, range_end = _keys(line, tuple(words))
-    settings.change_auth(
-        lambda client: client.role_grant(name, allows.lower(), key, prefix=prefix, range_end=range_end),
-        f"Role {name} updated",
-    )
+
+    def grant(client: BlockingClient) -> AuthResponse:
+        try:
+            return client.role_grant(name, allows.lower(), key, prefix=prefix, range_end=range_end)
+        except InvalidArgument as error:
+            # etcd has one error for an empty key range and for removing root, so the usual hint would be about root.
+            if error.kind is Kind.AUTH_NEEDS_ROOT:
+                raise CommandError(error.text) from error
+            raise
+
+    settings.change_auth(grant, f"Role {name} updated")
 
 
 def _revoke(line: Parsed, settings: Settings) -> None:

@@ -9,7 +9,7 @@ from typing import Final
 
 from coord.observe.explain.clusters import ends_second_process
 from coord.observe.explain.event import ERRORS, HOST_ENDED, LINK_UP, STARTED, Event, counted
-from coord.observe.explain.logs import Finding, Logs
+from coord.observe.explain.logs import Finding, Logs, RiskyAdvice
 from coord.observe.explain.rules.downtimes import is_failed_start, next_sign_of_life
 from coord.observe.explain.rules.times import LOADED_S
 
@@ -43,7 +43,7 @@ def waiting_starts(logs: Logs) -> Iterator[Finding]:
         is_last = logs.coverage.is_whole(name, last.at_s, inf)
         if last.name == "node.arrival.waiting" and is_last:
             cause = f"{name} has an empty data directory, and waited for its peers: {'; '.join(last.texts('reasons'))}."
-            advice = (
+            advice = RiskyAdvice(
                 "Start the other members, or fix the reported problem. Check that the data disks are mounted. If all "
                 "members have lost their data, stop them, and restore a backup with 'coord init --from BACKUP' or "
                 "'coord snapshot restore'."
