@@ -16,11 +16,39 @@ from tempfile import TemporaryDirectory
 from scripts.needs import ROOT
 from tests.integration.releases import EARLIER
 
+GIT = "git", "-C", ROOT
 RELEASES = list(EARLIER)[list(EARLIER).index("0.6") :]
 SUBJECTS = "examples fastapi fences jobs metrics migrate queues testing tutorial tutorial_service workers"
 TESTS = [f"tests/docs/test_{subject}.py" for subject in SUBJECTS.split()]
 """The tests that run a manual's Python programs."""
 FRAMEWORKS = "tests/frameworks"
+REWORDED = {
+    "Error: a period is ": "Error: a period must be ",
+    r"--every 2d.*--cron\.": r"--every 2d.*--cron instead\.",
+    "got SIGTERM, so its run is no success": "received SIGTERM, so this run counts as failed",
+}
+"""Each wording that an earlier manual or its tests expect, as it is written there, and today's wording.
+
+Only explanations belong here. Words that a manual tells scripts to look for must not change in coord."""
+
+
+def files_of(commit: str) -> list[str]:
+    """Return the paths of a release's manual and of its tests."""
+    paths = "README.md", "docs", "examples", *TESTS, FRAMEWORKS
+    return subprocess.check_output([*GIT, "ls-tree", "-r", "--name-only", commit, *paths], text=True).splitlines()
+
+
+def unused_wordings() -> list[str]:
+    """Return the entries of `REWORDED` that apply to no release."""
+    texts = [subprocess.check_output([*GIT, "archive", EARLIER[one], *files_of(EARLIER[one])]) for one in RELEASES]
+    return [old for old in REWORDED if not any(old.encode() in text for text in texts)]
+
+
+def reword(path: Path) -> None:
+    content = path.read_bytes()
+    for old, new in REWORDED.items():
+        content = content.replace(old.encode(), new.encode())
+    path.write_bytes(content)
 
 
 def lay_out(commit: str, directory: Path) -> list[str]:
@@ -29,10 +57,12 @@ def lay_out(commit: str, directory: Path) -> list[str]:
         shutil.copytree(ROOT / name, directory / name)
     for name in ("build", "pyproject.toml", "src"):
         (directory / name).symlink_to(ROOT / name)
-    git = "git", "-C", ROOT
-    tests = subprocess.check_output([*git, "ls-tree", "--name-only", commit, *TESTS, FRAMEWORKS], text=True).split()
-    archive = subprocess.check_output([*git, "archive", commit, "README.md", "docs", "examples", *tests])
+    tests = subprocess.check_output([*GIT, "ls-tree", "--name-only", commit, *TESTS, FRAMEWORKS], text=True).split()
+    files = files_of(commit)
+    archive = subprocess.check_output([*GIT, "archive", commit, *files])
     subprocess.run(["tar", "-x", "-f", "-", "-C", directory], input=archive, check=True)
+    for name in files:
+        reword(directory / name)
     return tests
 
 
@@ -55,6 +85,8 @@ def main() -> None:
     releases = parser.parse_args().releases or RELEASES
     if unknown := set(releases) - set(RELEASES):
         parser.error(f"no such release: {', '.join(sorted(unknown))}; there are {', '.join(RELEASES)}")
+    if unused := unused_wordings():
+        sys.exit(f"these entries of REWORDED apply to no earlier manual or test, so fix or remove them: {unused}")
     if failed := [release for release in releases if not passes(release)]:
         sys.exit(f"examples have failed in the manual of {' and '.join(failed)}")
 
