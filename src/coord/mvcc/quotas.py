@@ -101,7 +101,7 @@ class Quota:
                 use = f"{'' if self.cursor is None else 'at least '}{measure.used:,} of {measure.limit:,} {unit}"
                 raise QuotaExceeded(
                     f"coord: quota exceeded: the prefix {_shown(self.prefix)} uses {use}, and this write would add "
-                    f"{added:,}: delete keys under that prefix, or ask a user with the role root to raise the quota",
+                    f"{added:,}: delete keys there, or have root raise the quota",
                     self.prefix,
                     unit,
                     measure.used,
@@ -165,9 +165,7 @@ class Quotas:
         quota = self.by_prefix.get(prefix)
         if not bytes_max and not keys_max:
             if quota is None:
-                raise NotFound(
-                    f"coord: the prefix {_shown(prefix)} has no quota: run 'coord quota list' to see all quotas"
-                )
+                raise NotFound(f"coord: the prefix {_shown(prefix)} has no quota: 'coord quota list' shows all")
             self.remove([prefix])
             return
         if quota is None:

@@ -103,11 +103,12 @@ def _check_put(arguments: Any, version: int) -> None:
         lease = arguments[2] if count == 3 else 0
         if type(key) is bytes and type(value) is bytes and key and type(lease) is int and 0 <= lease <= LEASE_ID_MAX:
             return
-    # S15: until all members know the flag `add`, check the put against the fields that older releases know. The write
-    # then gets the same error on all members, also if it has other faults.
+    # S15: until all members know the flag `add`, give exactly the error that older releases give. The write then gets
+    # the same error on all members, also if it has other faults.
+    if type(arguments) is list and len(arguments) > _ITEMS_WITHOUT_ADD and not ADDS.is_on(version):
+        raise Unimplemented("coord: this release knows no item 7 of put")
     shape = SHAPES[_CODE_PUT]
-    fields = shape.fields if ADDS.is_on(version) else shape.fields[:_ITEMS_WITHOUT_ADD]
-    check_fields(shape.name, arguments, fields, shape.required)
+    check_fields(shape.name, arguments, shape.fields, shape.required)
     key, value = arguments[:2]
     lease, prev_kv, ignore_value, ignore_lease, add = [*arguments[2:], 0, False, False, False, False][:5]
     if not key:

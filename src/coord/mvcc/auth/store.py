@@ -495,17 +495,14 @@ class AuthStore:
         user = self._user(name)
         if old == OldPassword.ENDS_ALONE:
             if not user.old_generation:
-                raise FailedPrecondition(f"coord: user {name!r} has no old password that is still valid")
+                raise FailedPrecondition(f"coord: user {name!r} has no old password")
             self._set_user(name, evolve(user, old_generation=0, old_password=""))
             return True
         kept = (user.generation, user.password) if old == OldPassword.STAYS and user.password else (0, "")
         if kept[0] and user.old_generation:
             # Only one old password can be kept. Refuse instead of replacing it, because some programs may still use it.
-            remedy = f"first revoke it with 'coord user passwd {name} --end-old'"
-            raise FailedPrecondition(
-                f"coord: user {name!r} already has an old password that is still valid, and only one can be kept: "
-                f"{remedy}"
-            )
+            remedy = f"end it with 'coord user passwd {name} --end-old'"
+            raise FailedPrecondition(f"coord: user {name!r} has an old password already: {remedy}")
         self._set_user(name, User(self.revision + 1, password, user.roles, *kept, user.keys, user.limits))
         return True
 
@@ -696,7 +693,7 @@ def _check_keys(name: str, permissions: MergedPermissions, access: Access, start
         keys = (
             _format_key(start) if end == start + b"\0" else f"all keys from {_format_key(start)} to {_format_key(end)}"
         )
-        raise _denied(name, f"this user may not {access.name.lower()} {keys}")
+        raise _denied(name, f"it may not {access.name.lower()} {keys}")
 
 
 def _denied(name: str, reason: str) -> ApiError:

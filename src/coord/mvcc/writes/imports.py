@@ -142,10 +142,7 @@ class Imports:
         if found is None:
             raise FailedPrecondition(f"coord: no import with lease {lease:x} is open: {IMPORT_AGAIN}")
         if len(found.parts) != count or found.end != count:
-            text = (
-                f"coord: the import is incomplete: it must have the parts 0 to {count - 1}, but has {len(found.parts)} "
-                f"parts: {IMPORT_AGAIN}"
-            )
+            text = f"coord: the import has {len(found.parts)} parts, not 0 to {count - 1}: {IMPORT_AGAIN}"
             raise FailedPrecondition(text)
         found.is_committed = True
         self.committed[lease] = self._open.pop(lease)
