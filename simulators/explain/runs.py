@@ -194,7 +194,7 @@ async def _expired_certificate(run: Degradation) -> None:
 
     async def refuse(network: SimNetwork, name: str, url: str, *rest: Any) -> Link:
         if url == peer_url(victim):
-            raise LinkFailed(f"{url}: the certificate of the other side has expired: renew it there")
+            raise LinkFailed(f"{url}: the certificate of the other side has expired: renew it on the other side")
         if name == victim:
             raise LinkFailed(f"{url}: the certificate in peer.crt has expired: renew it")
         return await dial(network, name, url, *rest)

@@ -111,7 +111,9 @@ class Model:
         """Apply a frame of writes `[number, op, guard, arguments]`."""
         record = self.clients.get(client)
         if client and record is None:
-            text = "coord: the client is not registered (any more); register anew"
+            text = (
+                "coord: this client id is not registered, or the cluster has dropped its registration: register again"
+            )
             return [Answer(self.revision, False, ("FailedPrecondition", text)) for _ in writes]
         if record is None:
             return [self.write(*write[1:]) for write in writes]
@@ -124,17 +126,23 @@ class Model:
     def _once(self, record: dict[str, Any], number: int, op: int, guard: Any, arguments: list[Any]) -> Answer:
         low = record["low"]
         if number < low:
-            text = f"coord: number {number} is below the client's low, {low}"
+            text = (
+                f"coord: the write's sequence number {number} is too old: the client has already closed all numbers "
+                f"below {low}"
+            )
             return Answer(self.revision, False, ("FailedPrecondition", text))
         sent = repr((op, guard, arguments))
         if number in record["answers"]:
             first, answer = record["answers"][number]
             if first == sent:
                 return answer  # type: ignore[no-any-return]
-            text = f"coord: number {number} stands for another write"
+            text = f"coord: sequence number {number} was already used for a different write"
             return Answer(self.revision, False, ("InvalidArgument", text))
         if number >= low + WINDOW:
-            text = f"coord: number {number} is {WINDOW} or more above low, {low}"
+            text = (
+                f"coord: the write's sequence number {number} is too far ahead: it must be less than {WINDOW} "
+                f"above the client's lowest unanswered number, {low}"
+            )
             return Answer(self.revision, False, ("ResourceExhausted", text))
         self._is_numbered = True
         answer = self.write(op, guard, arguments)
@@ -185,7 +193,11 @@ class Model:
         if guard is not None:
             pair = self.now.get(guard[0])
             if pair is None or pair[1] != guard[1]:
-                raise Refused("Aborted", f"coord: fence lost: the key no longer has create revision {guard[1]}")
+                raise Refused(
+                    "Aborted",
+                    f"coord: fence lost: the key that guards this write no longer has create revision {guard[1]}, so "
+                    "the write was not applied",
+                )
         needs_allowance = self.no_space and (op in (1, 5) or (op == 3 and _puts(arguments)))
         if needs_allowance and not self._has_allowance(op, guard, arguments):
             raise _etcd("ResourceExhausted", "mvcc: database space exceeded")
@@ -388,10 +400,16 @@ class Model:
         if op == 1:
             _, value, lease, _, ignore_value, ignore_lease, add = _full(arguments, 0, 0, 0, False, False, False, False)
             if add and any(arguments[2:6]):
-                text = "coord: a put with add takes no lease and no other flag: the key keeps its lease"
+                text = (
+                    "coord: a put with the flag add, which increments a counter, cannot have a lease or any other "
+                    "flag; the key keeps its current lease"
+                )
                 raise Refused("InvalidArgument", text)
             if add and not _is_counter(value):
-                text = "coord: the value of a put with add must be a signed 64-bit amount in decimal, like -12"
+                text = (
+                    "coord: the value of a put with the flag add is the amount to add, and must be a signed 64-bit "
+                    "integer in decimal, like -12"
+                )
                 raise Refused("InvalidArgument", text)
             if ignore_value and value:
                 raise _etcd("InvalidArgument", "value is provided")

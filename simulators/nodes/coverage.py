@@ -123,7 +123,7 @@ def _count_writes(counts: Counter[str], history: History, played: Replay) -> Non
         _, text = operation.error
         if operation.kind is Kind.WRITE:
             counts["writes that were given up with their link"] += "the link to the leader broke" in text
-            counts["writes whose index another entry took"] += "another entry took" in text
+            counts["writes whose index another entry took"] += "overwrote this write's log entry" in text
     sent = Counter(
         (replayed.client, replayed.number) for replayed in played.writes if replayed.client and replayed.number
     )
@@ -137,7 +137,7 @@ def _count_watches(counts: Counter[str], history: History) -> None:
             isinstance(item, WatchEnd) and item.compact_revision > 0 for item in record.received
         )
         counts["watches that a change of users ended"] += any(
-            isinstance(item, WatchEnd) and ("permission denied" in item.reason or "auth token" in item.reason)
+            isinstance(item, WatchEnd) and ("permission denied" in item.reason or "invalid auth token" in item.reason)
             for item in record.received
         )
 

@@ -3,6 +3,7 @@
 A simulated member of an older release is today's code with a limit on what it knows, so it cannot show that apply has
 changed. Here a process with the old source replays the ledger, as long as the cluster version allows such a member.
 Its rows and records must be those in the members' stores, byte for byte, and its answers those of the model.
+The rows of clients contain the errors kept for retries, so an error that apply gives in these runs must keep its text.
 """
 
 from __future__ import annotations

@@ -161,7 +161,7 @@ class Disaster:
                 survivor = stack.enter_context(open_member(RealDisk(), path))
             except DataDirError as error:
                 # A member that has lost its disk may not have caught up yet. Any other refusal is a fault.
-                if "holds nothing yet" not in str(error):
+                if "contains no data yet" not in str(error):
                     raise
                 self.restore_method = RestoreMethod.BACKUP
                 return None

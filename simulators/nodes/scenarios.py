@@ -88,7 +88,7 @@ async def a_clone_of_a_member_starts_elsewhere(cluster: Cluster) -> None:
     """S1: the clone has a newer boot. It starts while the member runs, and while it is paused. The member goes on."""
     leader, *_ = await others(cluster)
     await cluster.connection(leader).put(b"k", b"v")
-    assert "lives at" in await run_clone(cluster, clone_machine(cluster, leader), 5.0)
+    assert "is already running at" in await run_clone(cluster, clone_machine(cluster, leader), 5.0)
     assert cluster.leader_now() == leader, "a clone deposed the leader"
     copy = clone_machine(cluster, leader)
     cluster.pause(leader)

@@ -127,7 +127,7 @@ async def a_forgotten_client_is_in_doubt(cluster: Cluster) -> None:
                 await client.put("k", b"v")
             except OutcomeUnknown as error:
                 outcome = str(error)
-        assert "no longer has this client" in outcome, f"what is in doubt ended with {outcome or 'an answer'}"
+        assert "cluster has dropped the record" in outcome, f"what is in doubt ended with {outcome or 'an answer'}"
         pair = await another.get("k")
         assert pair is not None
         assert pair.version == 1, f"it was done {pair.version} times"

@@ -388,7 +388,9 @@ def _tally(report: Report, cluster: Cluster, call_log: CallLog, played: Replay) 
             "increments done": call_log.increments[Outcome.DONE],
             "writes that are in the log twice": len(twice),
             "answers that came after a retry": len(answered_twice),
-            "clients that were forgotten": sum("no longer has this client" in one.error for one in call_log.attempts),
+            "clients that were forgotten": sum(
+                "cluster has dropped the record" in one.error for one in call_log.attempts
+            ),
             "elections": cluster.happened["raft.election.won"],
         }
     )
