@@ -110,7 +110,7 @@ def disorder(name: str) -> DamageError:
 def missing(key: int) -> DamageError:
     """Return the error for a record that is in the key index, but not in the store."""
     return DamageError(
-        f"the store is missing record {key >> 32}.{key & 4294967295}, although its key index refers to it; {REMEDY}"
+        f"the store is missing record {key >> 32}.{key & 0xFFFFFFFF}, although its key index refers to it; {REMEDY}"
     )
 
 
