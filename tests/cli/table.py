@@ -93,7 +93,7 @@ PUT = rows(
     Row(
         "put a several words",
         differs="etcdctl puts the first word and passes over the others",
-        instead=Difference(128, error='Error: too many arguments: nothing is done with "words"'),
+        instead=Difference(128, error='Error: too many arguments: unexpected "words"'),
     ),
 )
 
@@ -114,7 +114,7 @@ GET = rows(
     Row(
         "get k1 k3 k4",
         differs="etcdctl passes over the words behind the second",
-        instead=Difference(128, error='Error: too many arguments: nothing is done with "k4"'),
+        instead=Difference(128, error='Error: too many arguments: unexpected "k4"'),
     ),
     "get k --prefix",
     "get --prefix k",
@@ -444,7 +444,7 @@ CLUSTER = rows(
     Row(
         "version ignored",
         differs="etcdctl passes over the word",
-        instead=Difference(128, error='Error: too many arguments: nothing is done with "ignored"'),
+        instead=Difference(128, error='Error: too many arguments: unexpected "ignored"'),
     ),
     "member",
     "member list",
@@ -598,12 +598,12 @@ UNREACHABLE = rows(
     Row(
         "get a --command-timeout=300ms",
         differs="coord tells which endpoints it tried, and why each failed",
-        instead=Difference(1, error="Error: no endpoint reached within 0.3 s: <endpoint>: Connection refused"),
+        instead=Difference(1, error="Error: no endpoint could be reached within 0.3 s: <endpoint>: Connection refused"),
     ),
     Row(
         "lease list --command-timeout=300ms",
         differs="etcdctl waits for ever",
-        instead=Difference(2, error="Error: no endpoint reached within 0.3 s: <endpoint>: Connection refused"),
+        instead=Difference(2, error="Error: no endpoint could be reached within 0.3 s: <endpoint>: Connection refused"),
     ),
     Row(
         "endpoint status --command-timeout=300ms -w json",
@@ -612,7 +612,7 @@ UNREACHABLE = rows(
             1,
             "[]\n",
             "Failed to get the status of endpoint <endpoint> "
-            "(no endpoint reached within 0.3 s: <endpoint>: Connection refused)",
+            "(no endpoint could be reached within 0.3 s: <endpoint>: Connection refused)",
         ),
     ),
     Row(
@@ -622,7 +622,7 @@ UNREACHABLE = rows(
             1,
             "",
             "<endpoint> is unhealthy: failed to commit proposal: "
-            "no endpoint reached within 0.3 s: <endpoint>: Connection refused",
+            "no endpoint could be reached within 0.3 s: <endpoint>: Connection refused",
         ),
     ),
 )

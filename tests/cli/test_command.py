@@ -202,7 +202,7 @@ def test_an_unsupported_output_format_is_refused_with_the_supported_ones() -> No
     ):
         status, _, stderr = coord(line)
         assert status == 4
-        assert stderr.endswith(f"--write-out takes one of {formats} here\n")
+        assert stderr.endswith(f"for this command, --write-out must be one of {formats}\n")
 
 
 def test_a_wrong_endpoint_is_named() -> None:
@@ -220,8 +220,12 @@ def test_a_wrong_endpoint_is_named() -> None:
         (no_space(), "etcdserver: mvcc: database space exceeded", "outside the data directory"),
         (corrupt(), "etcdserver: corrupt cluster", "alarm list"),
         (corrupt(), "etcdserver: corrupt cluster", "first find out which is right"),
-        (OutcomeUnknown("lost"), "lost", "whether it happened"),
-        (unhealthy("n3 is away"), "etcdserver: unhealthy cluster: n3 is away", "remove those that are lost for good"),
+        (OutcomeUnknown("lost"), "lost", "may have been applied: check that"),
+        (
+            unhealthy("n3 is away"),
+            "etcdserver: unhealthy cluster: n3 is away",
+            "remove those that are permanently lost",
+        ),
         (transfer_failed(0xA), transfer_failed(0xA).text, "up and have caught up"),
         (DeadlineExceeded("no answer within 5 s"), "context deadline exceeded", "--command-timeout"),
         (ConnectionFailed("n1:1: refused"), "n1:1: refused", "--endpoints"),

@@ -61,7 +61,10 @@ def test_contradictory_arguments_are_refused(line: str) -> None:
 )
 def test_a_value_that_a_later_one_overrides_is_reported(line: str, is_reported: bool) -> None:
     status, _, stderr = coord(line)
-    assert (status, stderr) == (0, "Warning: --user has several values: all but the last are ignored\n" * is_reported)
+    assert (status, stderr) == (
+        0,
+        "Warning: --user was given more than once with different values: only the last one is used\n" * is_reported,
+    )
 
 
 @pytest.mark.parametrize("text", ["[name]\nfirst = 1", "name.first = 1", 'name = [["a"]]', "name = 0x" + "f" * 5000])
@@ -69,4 +72,4 @@ def test_a_table_as_the_value_of_a_setting_is_refused(text: str) -> None:
     Path("file").write_text(text)
     status, _, stderr = coord("recover --show --config-file=file")
     assert status == 1
-    assert "file: name takes a text, a number" in stderr
+    assert "file: name must be a string, a number" in stderr

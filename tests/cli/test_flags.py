@@ -113,7 +113,7 @@ def test_invalid_flags_are_refused(line: str, text: str) -> None:
 def test_a_flag_of_the_command_to_run_is_sent_behind_the_dashes() -> None:
     with pytest.raises(CommandError) as caught:
         read("name sh -x")
-    assert "a command's argument that begins with '-' goes behind '--'" in caught.value.hint
+    assert "a command's argument that begins with '-', put '--' before it" in caught.value.hint
 
 
 @pytest.mark.parametrize("flag", ["insecure-transport", "discovery-srv", "force-new-cluster"])
@@ -222,6 +222,6 @@ def test_a_duration_without_a_unit_gets_a_hint() -> None:
 )
 def test_extra_arguments_are_not_ignored(words: str, flags: Sequence[Flag], take: Callable[[Parsed], object]) -> None:
     """Otherwise `coord put greeting hello world` would silently put "hello"."""
-    with pytest.raises(CommandError, match='too many arguments: nothing is done with "world"') as caught:
+    with pytest.raises(CommandError, match='too many arguments: unexpected "world"') as caught:
         take(parse(words.split(), flags))
     assert "quotes" in caught.value.hint

@@ -50,12 +50,12 @@ def test_a_token_may_break_anywhere_and_change_its_case():
 
 @pytest.mark.parametrize("words", [[*LINES, "10.0.0.2"], ["10.0.0.2", *LINES], [TEXT, TEXT]])
 def test_an_argument_that_is_no_part_of_the_token_is_refused(words):
-    with pytest.raises(CommandError, match="takes one token"):
+    with pytest.raises(CommandError, match="accepts only one argument, the join token"):
         read_token(words, "")
 
 
 def test_the_first_line_alone_is_refused_with_a_way_to_give_all():
-    with pytest.raises(CommandError, match="cut or changed") as caught:
+    with pytest.raises(CommandError, match="incomplete or was altered") as caught:
         read_token(LINES[:1], "")
     assert "coord join -" in caught.value.hint
 

@@ -64,7 +64,7 @@ def places(tmp_path_factory):
     ("endpoint", "flags", "advice"),
     [
         ("{secure}", "", "https://"),
-        ("https://{plain}", "", "write http://"),
+        ("https://{plain}", "", "use an http:// endpoint"),
         ("https://{secure}", "", "cacert"),
         ("https://{secure}", "--cacert={dir}/ca.crt", "--cert and --key"),
         ("{peer}", "", "client port|clients are served at"),

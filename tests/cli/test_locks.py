@@ -82,5 +82,5 @@ def test_a_watch_of_the_locks_outlasts_an_outage_and_a_limit(
     out, err = capfd.readouterr()
     assert out.count("Nobody holds a lock") == 3
     assert err.splitlines() == [
-        f"{why}: these are the last known locks" for why in ("the cluster does not answer", refusal)
+        f"{why}: the last list of locks may be out of date" for why in ("the cluster does not answer", refusal)
     ]

@@ -245,7 +245,7 @@ def test_no_file_is_named_after_a_secret(run, line):
 
 
 def test_the_text_of_a_profile_is_refused_with_advice(run):
-    assert "COORD_PROFILE has the text of a profile: save it in a file" in run("get", "a", COORD_PROFILE=PROFILE)
+    assert "COORD_PROFILE has the contents of a profile: save them in a file" in run("get", "a", COORD_PROFILE=PROFILE)
 
 
 @each_secret
@@ -281,7 +281,7 @@ def test_a_traceback_has_no_secret():
 @pytest.mark.parametrize(
     "text",
     [
-        "an endpoint has no user and no password: give them by --user, or as user= and password=",
+        "an endpoint must not contain a user name or password: pass them with --user, or as user= and password=",
         "authentication failed, invalid user ID or password; n2:7379: connection refused",
         "http://n1:7379: held by app:worker[12]@host since 12:00",
         "http://[::1]:7379 refuses app@host",

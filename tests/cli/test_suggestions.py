@@ -73,7 +73,7 @@ def test_an_unknown_command_gets_a_suggestion_and_runs_nothing(line: str) -> Non
 @pytest.mark.parametrize(
     ("word", "hint"),
     [
-        ("defrag", "coord needs no defragmentation: free space comes back by itself."),
+        ("defrag", "coord needs no defragmentation: it reuses freed space automatically."),
         ("restart", "To restart a node, run 'systemctl restart coord' on its host."),
         ("stop", "To stop a node, run 'systemctl stop coord' on its host."),
         ("stp", "To stop a node, run 'systemctl stop coord' on its host."),

@@ -16,4 +16,4 @@ def test_a_dial_timeout_ends_the_wait_for_an_absent_cluster():
             [sys.executable, "-m", "coord", "lock", "job", *flags], capture_output=True, timeout=60, check=False
         )
     assert done.returncode == 1
-    assert b"no endpoint reached" in done.stderr
+    assert b"no endpoint could be reached" in done.stderr

@@ -36,11 +36,11 @@ def test_the_flag_wins_over_the_variable_and_that_over_the_profile(flags, variab
     [
         ("user add a --namespace=", "--namespace is empty"),
         ("user add a --namespace=shop", "write shop/"),
-        ("get a --namespace=a\a", "a namespace is printable text"),
-        ("export --etcd=file --namespace=a/", "always holds everything, and the namespace is a/"),
-        ("import http://127.0.0.1:{port} --namespace=a/", "into the whole cluster"),
+        ("get a --namespace=a\a", "a namespace must be printable text"),
+        ("export --etcd=file --namespace=a/", "cannot use the namespace a/: --etcd always exports the whole cluster"),
+        ("import http://127.0.0.1:{port} --namespace=a/", "always writes to the whole cluster"),
         ("mirror 127.0.0.1:{port} 127.0.0.1:{port} --namespace=a/", "--prefix=a/"),
-        ("mirror 127.0.0.1:{port} 127.0.0.1:{port} --dest-profile=p", "a --dest-profile without one"),
+        ("mirror 127.0.0.1:{port} 127.0.0.1:{port} --dest-profile=p", "a --dest-profile that has no namespace"),
     ],
 )
 def test_a_wrong_line_is_refused(line, why, capsys, tmp_path, monkeypatch):
@@ -89,7 +89,7 @@ def test_the_profile_keeps_its_namespace(host, shop, monkeypatch, capsys):
     assert host.run("user", "passwd", "new", "--namespace=new/", f"--save-profile={copy}") == 0
     assert "no namespace" not in capsys.readouterr().err
     assert host.run("user", "passwd", "root", f"--save-profile={host.place / 'third'}") == 0
-    assert "is new, and has no namespace" in capsys.readouterr().err
+    assert "was newly created, and has no namespace" in capsys.readouterr().err
     assert [read_profile(one).namespace for one in (path, copy)] == ["shop/", "new/"]
     monkeypatch.delenv("COORD_NAMESPACE")
     with host.client() as root:

@@ -76,34 +76,34 @@ def test_text_is_read_as_other_programs_save_it(data: bytes, monkeypatch: pytest
 @pytest.mark.parametrize(
     ("wrong", "message"),
     [
-        (b"x", "is no JSON at column 1"),
-        (b'{"key":"a","value":"cut', "is no JSON at column 20"),
-        (b"[[]]", "is not an object with key and value"),
+        (b"x", "is not valid JSON at column 1"),
+        (b'{"key":"a","value":"cut', "is not valid JSON at column 20"),
+        (b"[[]]", "is not a JSON object with the fields key and value"),
         (b'[{"key":"a","value":"YQ=="}]', "is in a list, and does not show whether its value is text or Base64"),
-        (b'[{"key":"a","flags":0,"value":"db.internal"}]', "has a value that is no Base64"),
-        (b'[{"key":"a","flags":0,"value":""}', "is no JSON at column 34"),
-        (b'[{"key":"a","flags":0,"value":""},]', "is no JSON at column 35"),
-        (b'{"header":{},"kvs":[{"key":"aw==","value":""}]}', "has a key for the second time"),
-        (b'{"header":{},"kvs":[{"key":"a/b"}]}', "has a key that is no Base64"),
+        (b'[{"key":"a","flags":0,"value":"db.internal"}]', "has a value that is not valid Base64"),
+        (b'[{"key":"a","flags":0,"value":""}', "is not valid JSON at column 34"),
+        (b'[{"key":"a","flags":0,"value":""},]', "is not valid JSON at column 35"),
+        (b'{"header":{},"kvs":[{"key":"aw==","value":""}]}', "has a duplicate key"),
+        (b'{"header":{},"kvs":[{"key":"a/b"}]}', "has a key that is not valid Base64"),
         (b'{"header":{},"kvs":{"key":"YQ=="}}', "has no key"),
         (b'{"header":{},"other":[]}', "has no key"),
-        (b'{"header":{},1:2}', "is no JSON at column 14"),
-        (b'{"header"{}}', "is no JSON at column 10"),
-        (b'{"header":{}' + b',"a":1' * 100 + b"}", "has too many fields that an import does not know"),
-        (b'{"header":{},"count":3}', "counts keys, but has none"),
+        (b'{"header":{},1:2}', "is not valid JSON at column 14"),
+        (b'{"header"{}}', "is not valid JSON at column 10"),
+        (b'{"header":{}' + b',"a":1' * 100 + b"}", "has too many unknown fields"),
+        (b'{"header":{},"count":3}', "has a count of keys, but not the keys"),
         (b'{"header":{},"deleted":1,"prev_kvs":[{"key":"YQ=="}]}', "has no key"),
         (b'{"key":"a/b","mod_revision":2}\n{"key":"a/c","mod_revision":2}', "has no value"),
-        (b"1", "is not an object with key and value"),
+        (b"1", "is not a JSON object with the fields key and value"),
         (b'{"key":"a"}', "has no value"),
-        (b'{"key":1,"value":""}', "has a key that is not in quotes"),
-        (b'{"key":"a","value":{"port":80}}', "has a value that is not in quotes"),
+        (b'{"key":1,"value":""}', "has a key that is not a JSON string"),
+        (b'{"key":"a","value":{"port":80}}', "has a value that is not a JSON string"),
         (b'{"key":"","value":""}', "has an empty key"),
-        (b'{"key":"a","value_base64":"?"}', "has a value_base64 that is no Base64"),
-        (b'{"key":"a","value":"\\ud800"}', "has a value that is no Unicode"),
-        (b'{"key":"a","value":"\xdf"}', "is not in UTF-8"),
-        (b'{"key":"a","value":"1","value":"2"}', "has a field for the second time"),
+        (b'{"key":"a","value_base64":"?"}', "has a value_base64 that is not valid Base64"),
+        (b'{"key":"a","value":"\\ud800"}', "has a value that is not valid Unicode"),
+        (b'{"key":"a","value":"\xdf"}', "is not valid UTF-8"),
+        (b'{"key":"a","value":"1","value":"2"}', "has a duplicate field"),
         (b'{"key":"a","value":"1","value_base64":""}', "has both value and value_base64"),
-        (b'{"key":"k","value":""}', "has a key for the second time"),
+        (b'{"key":"k","value":""}', "has a duplicate key"),
     ],
 )
 @pytest.mark.parametrize("chunk_bytes", [17, 30, 1000])
@@ -116,7 +116,7 @@ def test_a_wrong_line_is_named(wrong: bytes, message: str, chunk_bytes: int, mon
 
 def test_unknown_fields_are_reported_once(capsys: pytest.CaptureFixture[str]) -> None:
     read_pairs(b'{"key":"a","value":"","version":1}\n{"key":"b","value":"","ttl":5}{"key":"c","value":"","ttl":5}', "f")
-    assert capsys.readouterr().err == "Warning: f, from line 2 on: the field 'ttl' is ignored\n"
+    assert capsys.readouterr().err == "Warning: f, from line 2 on: ignoring the unknown field 'ttl'\n"
 
 
 @pytest.mark.parametrize("limit", ["json_lines.IMPORT_BYTES_MAX", "json_text.TEXT_BYTES_MAX"])
@@ -127,7 +127,7 @@ def test_too_many_lines_are_refused(limit: str, monkeypatch: pytest.MonkeyPatch)
 
 
 def test_a_compressed_file_is_refused_as_text_input() -> None:
-    with pytest.raises(CommandError, match=r"cfg\.gz is no text"):
+    with pytest.raises(CommandError, match=r"cfg\.gz is not a text file"):
         read_pairs(gzip.compress(LINES.encode()), "cfg.gz")
     assert json_text.is_binary(b"coord-snapshot\r\n")
 
@@ -263,7 +263,7 @@ def test_an_import_prints_no_counts_that_it_cannot_know(monkeypatch: pytest.Monk
         return cluster.write(op, *arguments)
 
     monkeypatch.setattr("coord.tools.importer.batch._call", call)
-    with pytest.raises(CommandError, match="the import is finished, but its counts are not known"):
+    with pytest.raises(CommandError, match="the import is finished, but the changed keys could not be counted"):
         run_import(cluster, 1, b"", has_more=True)
 
 
@@ -307,9 +307,9 @@ def test_an_interrupt_ends_an_import_that_waits_at_a_limit(monkeypatch: pytest.M
 @pytest.mark.parametrize(
     ("words", "message"),
     [
-        (["127.0.0.1:1"], "a running etcd needs its scheme: coord import http://127.0.0.1:1"),
-        (["cfg.jsonl", "--replace"], "--replace takes the URL of a running etcd"),
-        (["http://127.0.0.1:1", "--dry-run"], "--dry-run takes a file"),
+        (["127.0.0.1:1"], "from a running etcd, give a URL with a scheme: coord import http://127.0.0.1:1"),
+        (["cfg.jsonl", "--replace"], "--replace works only with the URL of a running etcd"),
+        (["http://127.0.0.1:1", "--dry-run"], "--dry-run works only with a file"),
     ],
 )
 def test_a_file_and_a_running_cluster_are_not_mixed_up(words: list[str], message: str) -> None:

@@ -110,7 +110,7 @@ def test_revert_says_that_it_is_too_large(client: coord.BlockingClient) -> None:
     ("line", "words"),
     [
         ("diff", "needs --from"),
-        ("diff --from 0", "from 1 on"),
+        ("diff --from 0", "a revision of at least 1"),
         ("revert --to soon", "10m ago"),
         ("diff --from 99999999", "no revision 99999999 yet"),
     ],
@@ -192,7 +192,7 @@ def test_one_key_goes_back_with_its_lease_while_that_lives(client: coord.Blockin
     say(client, f"revert --to {target} one --one-key --yes")
     assert (client.get("one").value, client.get("one").lease) == (b"1", lease)
     client.lease_revoke(lease)
-    assert "has ended" in say(client, f"revert --to {target} one --one-key --yes")[1]
+    assert "has expired or was revoked" in say(client, f"revert --to {target} one --one-key --yes")[1]
     assert (client.get("one").value, client.get("one more").value) == (b"1", b"2")
 
 
@@ -201,10 +201,10 @@ def test_not_even_one_key_of_a_lock_goes_back(client: coord.BlockingClient) -> N
     with client.session() as session:
         with session.lock("guard") as lock:
             revert = f"revert {lock.key.decode()} --one-key --yes --to"
-            assert "Only its owner puts it" in say(client, f"{revert} {before}")[1]
+            assert "which only that client may write" in say(client, f"{revert} {before}")[1]
             client.put("k", b"", fence=lock)
         assert "is left alone" in say(client, f"{revert} {lock.fence}")[1]
-    assert "has ended" not in say(client, f"{revert} {lock.fence}")[1]
+    assert "has expired or was revoked" not in say(client, f"{revert} {lock.fence}")[1]
     assert client.get(lock.key) is None
 
 
@@ -224,9 +224,9 @@ def test_a_version_that_a_compaction_has_kept_is_put_back(tmp_path: Path) -> Non
         client.put_many({"c/a": b"2", "c/ab": b"2"})
         for line, status, words, values in (
             (f"{gone} c/a", 1, "is compacted", b"22"),
-            (f"{first} c/", 1, "name its whole key", b"22"),
+            (f"{first} c/", 1, "specify the whole key", b"22"),
             (f"{first} c/a", 0, "only the key", b"12"),
-            (f"{last} c/", 0, "lacks any key that was deleted", b"11"),
+            (f"{last} c/", 0, "keys that were deleted between the two revisions cannot be restored", b"11"),
         ):
             said = say(client, f"revert --yes --to {line}")
             assert (said[0], words in said[1]) == (status, True), said
@@ -264,7 +264,7 @@ def test_history_of_a_prefix_has_deleted_keys_and_one_line_for_each_write(client
     assert 'removed  1049 keys: "p/0000", "p/0002", "p/0003", …  by ' in rows[0]
     assert 'changed  2 keys, 1 of them removed: "p/0000", "p/0001"  by ' in rows[1]
     assert 'added    "p/1049"  "x"  by ' in rows[2]
-    assert last == f"There are older changes: go on with --rev={first + 951}."
+    assert last == f"There are older changes: to list them, use --rev={first + 951}."
     assert len(say(client, f"history ns/p/ --prefix --rev={first + 951} --limit=0")[1].splitlines()) == 952
     document = json.loads(say(client, f"history ns/p/ --prefix --since {first + 1} -w json")[1])
     assert (len(document["changes"]), document["more"]) == (1051, False)

@@ -76,7 +76,9 @@ def test_a_backup_is_restored_once_and_with_the_newest_ca(
     key = saved_ca("members.ca")
     assert init(f"--from={backup}", "--ca=saved") == 0
     said = capsys.readouterr().err
-    assert not any(text in said for text in ("CA is new", "no authentication", "cert register", "root keeps"))
+    assert not any(
+        text in said for text in ("A new CA was created", "Authentication was disabled", "cert register", "root keeps")
+    )
     assert (HOME / "ca.key").read_text() == key
     with open_member(RealDisk(), HOME / "data") as survivor:
         assert [one.key for one in survivor.machine.members.values()] == [fingerprint_of(HOME / "members.host.key")]
@@ -88,7 +90,7 @@ def test_a_backup_is_restored_once_and_with_the_newest_ca(
     said = capsys.readouterr().err
     assert "with data in" in said
     assert "leave out --from" in said
-    assert "The pipe was not read" not in said
+    assert "The backup in the pipe was not read" not in said
     saved_ca("members.ca")
     assert init(f"--from={backup}", "--ca=saved") == 1
     assert "another CA" in capsys.readouterr().err
@@ -102,7 +104,10 @@ def test_a_backup_without_authentication_is_not_open_and_says_so(init: Callable[
         assert rig.write(Op.USER_ADD, name, hashed).ok
     assert init(f"--from={snapshot_of(rig, Path.cwd())}") == 0
     said = capsys.readouterr().err
-    assert all(text in said for text in ("CA is new", "no authentication", "register FILE': ann.", "root keeps"))
+    assert all(
+        text in said
+        for text in ("A new CA was created", "Authentication was disabled", "register FILE': ann.", "root keeps")
+    )
     with open_member(RealDisk(), HOME / "data") as survivor:
         assert survivor.machine.requires_keys
 
@@ -116,8 +121,8 @@ def test_a_backup_without_authentication_is_not_open_and_says_so(init: Callable[
         ("--from=cut", "cut"),
         ("--from=whole --ca=.", "ca.crt is missing"),
         ("--from=whole --ca=saved", "is not the key of"),
-        ("--from=whole --at=5", "needs an archive"),
-        ("--from=whole --archive=missing", "is no directory"),
+        ("--from=whole --at=5", "cannot be used without --archive"),
+        ("--from=whole --archive=missing", "is not a directory"),
         ("--at=5", "needs a backup"),
     ],
 )
@@ -141,7 +146,7 @@ def test_an_unfinished_restore_founds_no_empty_cluster(
         return init("--from=-")
 
     assert piped(backup.read_bytes()[:-9]) == init() == 1
-    assert "repeat it with --from" in capsys.readouterr().err
+    assert "run it again with --from" in capsys.readouterr().err
     key = (HOME / "members.host.key").read_text()
     (HOME / "data/restore.part").mkdir()
     assert piped(backup.read_bytes()) == 0
@@ -159,7 +164,7 @@ def test_a_pipe_that_is_not_read_is_reported(
     for file, is_ignored in ((backup, False), (snapshot_of(Rig(), Path.cwd()), True)):
         monkeypatch.setattr("sys.stdin", SimpleNamespace(buffer=io.BytesIO(file.read_bytes())))
         assert init("--from=-") == 0
-        assert ("The pipe was not read" in capsys.readouterr().err) is is_ignored
+        assert ("The backup in the pipe was not read" in capsys.readouterr().err) is is_ignored
 
 
 @pytest.fixture
@@ -199,7 +204,7 @@ def test_a_quorum_with_this_node_is_not_lost(calls: list[str], others: dict, cap
     others[OTHERS[0].peer_urls[0]] = running()
     assert (main(["recover", "--yes"]), calls) == (1, ["stop", "start"])
     err = capsys.readouterr().err
-    assert "has a quorum when this node runs: it runs on n2" in err
+    assert "has a quorum as long as this node is running: it is running on n2" in err
     assert "two clusters can grant the same lock" in err
     assert main(["recover", "--yes", "--force"]) == 0
 
@@ -216,7 +221,7 @@ def test_the_member_with_the_newest_data_is_recovered(
     make_directory(Path("data"), members=(OWN, *OTHERS, Member(10, "n4", ("http://127.0.0.1:3",), ())))
     others[OTHERS[0].peer_urls[0]] = evolve(running(), evidence=RollbackEvidence(last=last))
     assert main(["recover", "--yes"]) == status
-    assert ("newer data is left: it runs on n2" in capsys.readouterr().err) == status
+    assert ("newer data has survived: it is running on n2" in capsys.readouterr().err) == status
 
 
 @pytest.mark.parametrize("way", ["directory", "COORD_DATA_DIR", "COORD_CONFIG_FILE"])

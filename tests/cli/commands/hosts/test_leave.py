@@ -174,7 +174,7 @@ def test_the_backup_timer_and_its_credentials_are_named_and_kept(world: World, n
 
 def test_the_help_says_that_the_last_member_ends_the_cluster(capsys: Capture) -> None:
     assert main(["leave", "--help"]) == 0
-    assert "If this is the last member, the command ends the cluster." in capsys.readouterr().out
+    assert "If this is the last member, the cluster ceases to exist." in capsys.readouterr().out
 
 
 def test_files_of_the_operator_are_never_deleted(world: World) -> None:
@@ -191,12 +191,15 @@ def test_files_of_the_operator_are_never_deleted(world: World) -> None:
     [
         ({"down": {3}}, "lose its quorum without n1: n3 cannot be reached"),
         ({"answer": Unavailable("etcdserver: unhealthy cluster: n2 is full")}, "lose its quorum without n1"),
-        ({"failure": Unavailable("no leader")}, "cannot be asked to remove n1: no leader"),
-        ({"failure": ConnectionFailed("certificate has expired")}, "cannot be asked"),
-        ({"down": {3}}, "--force leaves in spite of it, and the cluster then stops serving"),
-        ({"failure": Unavailable("no leader")}, "the others may need this member for a majority"),
-        ({"members": [member(1), evolve(member(2), is_learner=True)]}, "and so ends the cluster"),
-        ({"members": [member(1), evolve(member(2), is_learner=True)]}, "the only voter, and n2"),
+        ({"failure": Unavailable("no leader")}, "could not be asked to remove n1: no leader"),
+        ({"failure": ConnectionFailed("certificate has expired")}, "could not be asked"),
+        ({"down": {3}}, "--force leaves anyway, and the cluster then stops serving"),
+        ({"failure": Unavailable("no leader")}, "the other members may need this one for a quorum"),
+        ({"members": [member(1), evolve(member(2), is_learner=True)]}, "and the cluster then ceases to exist"),
+        (
+            {"members": [member(1), evolve(member(2), is_learner=True)]},
+            "the only voter, so leaving would strand these learners: n2",
+        ),
     ],
 )
 def test_nothing_changes_unless_the_cluster_agrees(world: World, state: dict, said: str, capsys: Capture) -> None:
@@ -259,7 +262,7 @@ def test_settings_that_no_command_has_written_stay(world: World, capsys: Capture
     world.layout.ca.unlink()
     assert main(["leave"]) == 0
     assert main(["leave", "--force", "--delete-data"]) == 1
-    assert "is not from 'coord init'" in capsys.readouterr().err
+    assert "was not written by 'coord init'" in capsys.readouterr().err
     assert world.calls == []
     assert {"etc/coord/coord.toml", "var/lib/coord/store/data.mdb"} <= world.files()
 
@@ -272,7 +275,7 @@ def test_a_copy_that_does_not_reach_its_original_is_known_by_the_cluster(
     world.runs_elsewhere = True
     assert main(["leave", *flags]) == 0
     assert (world.ids, world.files()) == ([1, 2, 3], KEPT)
-    assert "a copy of n1, which runs elsewhere and stays a member" in capsys.readouterr().err
+    assert "a clone of n1, which runs on another host and remains a member" in capsys.readouterr().err
 
 
 def test_a_learner_that_has_lost_its_address_is_no_copy(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -315,7 +318,7 @@ def test_nothing_changes_on_what_may_be_a_copy(
     before = world.files()
     assert main(["leave"]) == 1
     err = capsys.readouterr().err
-    assert "may be a copy" in err
+    assert "may be a clone" in err
     assert "moved here, run 'coord renumber' instead" in err
     assert (world.files(), world.calls) == (before, [])
     assert main(["leave", "--force"]) == 0
@@ -330,7 +333,7 @@ def test_a_copied_directory_does_not_act_on_the_files_of_its_original(world: Wor
     assert main([*line.split(), f"--dir={copy}"]) == 1
     err = capsys.readouterr().err
     assert f"is a copy of {world.layout.home}" in err
-    assert f"give --dir {world.layout.home} for the original" in err
+    assert f"pass --dir {world.layout.home} to use the original" in err
     assert (world.ids, world.files()) == ([1, 2, 3], before)
 
 
@@ -421,7 +424,7 @@ def test_the_same_command_finishes_after_a_kill_at_each_change(
             main(["leave"])
         if ("rename", "peers") in seen and world.layout.progress.exists():
             assert main(["init", "--address=127.0.0.1"]) == 1
-            assert ("unlink", "ca.crt") in seen or "'coord leave' finishes that" in capsys.readouterr().err
+            assert ("unlink", "ca.crt") in seen or "run 'coord leave' again to finish it" in capsys.readouterr().err
     assert main(["leave"]) == 0
     assert len(seen) > 12
     assert world.files() == left
@@ -458,4 +461,4 @@ def test_hints_that_lead_to_leave_warn_the_last_member(world: World) -> None:
         with pytest.raises(CommandError) as refused:
             call()
         assert "'coord leave'" in refused.value.hint
-        assert refused.value.hint.endswith("ends the cluster if this is the last member")
+        assert refused.value.hint.endswith("the cluster ceases to exist if this is its last member")

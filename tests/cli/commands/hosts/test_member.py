@@ -39,7 +39,7 @@ def test_a_word_is_an_id_before_it_is_a_name(client, method, word, meant):
 
 
 @pytest.mark.parametrize(
-    ("word", "hint"), [("twin", "id of one: twin (d4), twin (e5)"), ("n9", "n1 (a1)"), ("", "n1 (a1)")]
+    ("word", "hint"), [("twin", "one of them by its id: twin (d4), twin (e5)"), ("n9", "n1 (a1)"), ("", "n1 (a1)")]
 )
 def test_nobody_is_removed_if_one_word_is_not_clear(client, word, hint, capsys):
     assert main(["member", "remove", "n1", word]) != 0
@@ -58,7 +58,7 @@ def test_an_unusable_name_is_refused_if_the_settings_would_have_it(client, name,
     assert (status, client.member_add.called) == ((0, True) if flags else (1, False))
     said = capsys.readouterr().err
     assert said.startswith("Warning: " if flags else "Error: ")
-    assert ("is taken by member a1" if name.endswith("n1") else "cannot be called") in said
+    assert ("is taken by member a1" if name.endswith("n1") else "is not a valid member name") in said
 
 
 @pytest.mark.parametrize("name", ["n1", "n4", " n4", "a1", "my host"])

@@ -66,7 +66,7 @@ def test_a_name_or_nat_is_advertised_and_the_node_listens_everywhere(
     address: str, is_nat: bool, capsys: Capture
 ) -> None:
     port, peer_port = init(address)
-    assert ("If it is a typo" in capsys.readouterr().err) == is_nat
+    assert ("If the address is a typo" in capsys.readouterr().err) == is_nat
     assert read()["listen-client-urls"] == [f"https://0.0.0.0:{port}"]
     assert read()["listen-peer-urls"] == [f"https://0.0.0.0:{peer_port}"]
     assert read()["initial-advertise-peer-urls"] == [f"https://{address}:{peer_port}"]
@@ -79,7 +79,7 @@ def test_a_name_or_nat_is_advertised_and_the_node_listens_everywhere(
 @pytest.mark.parametrize("address", ["192.0.2.6", "next.test"])
 def test_another_host_of_the_subnet_is_a_typo(address: str, capsys: Capture) -> None:
     assert main(["init", "--dir=.", f"--address={address}"])
-    assert "192.0.2.6 is no address of this host" in capsys.readouterr().err
+    assert "192.0.2.6 is not an address of this host" in capsys.readouterr().err
     assert not Path("coord.toml").exists()
 
 
@@ -117,16 +117,16 @@ def test_a_service_keeps_its_loopback_address() -> None:
 @pytest.mark.parametrize(
     ("fault", "line", "said"),
     [
-        ("", "--address=192.0.2.6", "no address of this host"),
-        ("", "--address=0.0.0.0", "nobody can connect"),
+        ("", "--address=192.0.2.6", "not an address of this host"),
+        ("", "--address=0.0.0.0", "which clients cannot connect to"),
         ("", "--member=a/b", "a/b"),
         ("", "--member=" + ",".join(["127.0.0.3"] * 17), "at most 16"),
         ("", "--dir=elsewhere", "has set up a node"),
         ("port", "", "cannot listen on port"),
         ("unfinished", "", "'coord join' has not finished"),
-        ("empty", "", "is empty, so this host is no member"),
-        ("empty", "", "mount its disk. Only if its data is lost, and the other members serve"),
-        ("port", "", "if nobody needs that"),
+        ("empty", "", "is empty, so this host has no member"),
+        ("empty", "", "mount the data disk. Only if the data is lost and the other members are serving"),
+        ("port", "", "if it is not needed"),
     ],
 )
 def test_a_failed_check_changes_nothing(fault: str, line: str, said: str, capsys: Capture) -> None:
@@ -169,13 +169,13 @@ OLD = Member(1, "n1", ("https://127.0.0.1:2",), ("http://127.0.0.9:1",), key=b"k
 
 def test_a_service_is_left_to_wait_for_the_other_hosts(monkeypatch: pytest.MonkeyPatch) -> None:
     [said], updates = finish(monkeypatch, "no leader: n1 waits for n2", OLD)
-    assert "waits for a quorum" in said
+    assert "is waiting for a quorum" in said
     assert "coord renumber --member 127.0.0.9:2" in said
     assert not updates
 
 
 def test_a_node_that_the_others_do_not_reach_is_a_failure(monkeypatch: pytest.MonkeyPatch) -> None:
-    with pytest.raises(CommandError, match="the others do not reach n1"):
+    with pytest.raises(CommandError, match="the other members cannot reach n1"):
         finish(monkeypatch, unheard_warning(OLD), OLD)
 
 
@@ -191,7 +191,7 @@ def test_the_command_ends_with_both_urls_in_the_log(monkeypatch: pytest.MonkeyPa
 @pytest.mark.parametrize(
     ("error", "advice"),
     [
-        (FailedPrecondition("Peer URLs already exists"), "remove it if it is lost for good"),
+        (FailedPrecondition("Peer URLs already exists"), "remove it if it is permanently lost"),
         (Unavailable("no leader"), "stop all nodes, and run 'coord recover' only on the one with the newest data"),
     ],
 )

@@ -58,7 +58,7 @@ def test_a_host_is_not_set_up_on_a_bare_mount_point(tmp_path: Path, monkeypatch:
     for name in ("run/systemd/system", "etc"):
         (tmp_path / name).mkdir(parents=True)
     (tmp_path / "etc/fstab").write_text(f"LABEL=data {tmp_path}/disk ext4 nofail")
-    with pytest.raises(CommandError, match="disk, which is not mounted"):
+    with pytest.raises(CommandError, match="disk, but it is not mounted"):
         Systemd(tmp_path).check([tmp_path / "disk/coord"])
 
 
@@ -124,10 +124,10 @@ def test_a_dry_run_prints_the_files_and_writes_none(words: list[str], tmp_path: 
 @pytest.mark.parametrize(
     ("line", "said"),
     [
-        ("", "systemd does not run"),
+        ("", "systemd is not running"),
         ("--dir=", "needs a directory"),
-        ("--dir=. --address=0.0.0.0", "nobody can connect"),
-        ("--dir=. --port=65535", "--port takes"),
+        ("--dir=. --address=0.0.0.0", "which clients cannot connect to"),
+        ("--dir=. --port=65535", "--port must be between"),
         ("--dir=. --set=initial-cluster-state=new", "cannot change"),
         ("--dir=. --set=listen-client-urls=http://127.0.0.1:1", "only https"),
         ("--dir=. --set=audti=true", "is audit meant"),

@@ -126,7 +126,8 @@ def test_status_names_each_step_of_an_upgrade(fake: FakeCluster) -> None:
     status, output, _ = fake.coord("status")
     assert output.splitlines()[0].endswith(f", {__version__}, cluster version 2")
     assert output.endswith(
-        f"next: 'coord upgrade finish', since all run coord {__version__}, or wait: it happens by itself in 23h\n"
+        f"next: 'coord upgrade finish', since all run coord {__version__}, or wait: "
+        "the upgrade finishes automatically in 23h\n"
     )
     assert status == 1
     status, output, _ = fake.coord("finish")
@@ -205,24 +206,32 @@ def lose(fake: FakeCluster, name: str, **said: Any) -> None:
 
 FINDINGS: list[tuple[str, Callable[[FakeCluster], object], str]] = [
     ("", lambda fake: fake.add_stranger(), "http://n9:7380, never started, start it, or 'coord member rem"),
-    ("", lambda fake: lose(fake, "n2", index=5), "n2, lacks 4 entries of the log, wait until it has caught up"),
-    ("", lambda fake: lose(fake, "n2", is_learner=True, becomes_voter=True), "n2, is being brought up to date"),
+    ("", lambda fake: lose(fake, "n2", index=5), "n2, is 4 log entries behind the leader, wait until it has caught up"),
+    ("", lambda fake: lose(fake, "n2", is_learner=True, becomes_voter=True), "n2, is still catching up as a learner"),
     ("", lambda fake: lose(fake, "n2", errors=["etcdserver: no leader"]), "n2, etcdserver: no leader, wait until"),
     ("", lambda fake: lose(fake, "n1", errors=["there is no backup: x"]), "n1, there is no backup: x, fix"),
-    ("", lambda fake: lose(fake, "n2", release="9.1.0"), "n2, runs coord 9.1.0, and this command is of"),
-    ("", lambda fake: lose(fake, "n2", hashed=1), "n2, holds other keys than the others, replace it: 'coord member"),
+    ("", lambda fake: lose(fake, "n2", release="9.1.0"), "n2, runs coord 9.1.0, which this command (coord"),
+    (
+        "",
+        lambda fake: lose(fake, "n2", hashed=1),
+        "n2, holds data that differs from that of the majority, replace it: 'coord member",
+    ),
     ("", lambda fake: (lose(fake, "n2", hashed=1), lose(fake, "n3", hashed=2)), "n1, n2, n3, hold different keys, "),
-    ("", lambda fake: lose(fake, "n2", compacted_at=5), "cluster, is compacted while its members are compared, try"),
+    (
+        "",
+        lambda fake: lose(fake, "n2", compacted_at=5),
+        "cluster, was compacted while the members' data was being compared, try",
+    ),
     (
         "--to 0.1",
         lambda fake: fake.set_version(2),
-        "cluster, has version 2, which coord 0.1 does not know, 'coord up",
+        "cluster, has cluster version 2, which coord 0.1 does not support, 'coord up",
     ),
     ("--to 0.1", lambda fake: fake.set_version(2), "n2, its data directory needs coord 0.2, 'coord upgrade lower"),
     (
         "--to 0.1",
         lambda fake: lose(fake, "n2", versions=[1, 2, 2, -1]),
-        "n2, its data directory does not say yet that the cluster has version 1, free space outside that directory",
+        "n2, has not recorded cluster version 1 in its data directory yet, free space outside that directory",
     ),
 ]
 
@@ -234,7 +243,7 @@ def test_check_names_the_member_and_what_to_do(
     fake: FakeCluster, flags: str, add_problem: Callable[[FakeCluster], object], finding: str
 ) -> None:
     status, said, _ = fake.coord(f"check {flags}")
-    assert (status, said.partition(":")[0]) == (0, "nothing is in the way")
+    assert (status, said.partition(":")[0]) == (0, "no problems found")
     add_problem(fake)
     status, said, stderr = fake.coord(f"check {flags}")
     assert status == 1, said
@@ -245,7 +254,7 @@ def test_check_names_the_member_and_what_to_do(
     ("alarm", "finding"),
     [
         (NOSPACE, "n2, has the alarm NOSPACE, free space outside its data directory"),
-        (CORRUPT, "n2, has the alarm CORRUPT, find out which members are right"),
+        (CORRUPT, "n2, has the alarm CORRUPT, find out which members have the correct data"),
     ],
 )
 def test_check_reports_alarms_once(fake: FakeCluster, alarm: int, finding: str) -> None:
@@ -271,10 +280,16 @@ def test_a_member_that_is_too_old_for_its_cluster_is_to_be_replaced_and_not_wait
         status, output, _ = fake.coord(f"status {flags}")
         assert status == 1
         assert output.splitlines()[2].endswith(", 0.1.0, coord 0.2")
-        assert output.splitlines()[-1] == "next: install coord 0.2 on n3 at once: the others refuse coord 0.1.0"
+        assert (
+            output.splitlines()[-1]
+            == "next: install coord 0.2 on n3 now: the other members refuse its release, coord 0.1.0"
+        )
         status, output, _ = fake.coord(f"check {flags}")
         found = [line for line in output.splitlines() if line.startswith("n3")]
-        assert (status, found) == (1, ["n3, is refused by the others, since it runs coord 0.1.0, install coord 0.2"])
+        assert (status, found) == (
+            1,
+            ["n3, is refused by the other members, because it runs coord 0.1.0, install coord 0.2"],
+        )
 
 
 @pytest.mark.parametrize("said", [{"index": 5}, {"leader_id": 0, "errors": ["etcdserver: no leader"]}])
@@ -307,13 +322,13 @@ def test_a_release_that_is_not_known_gets_one_sentence(fake: FakeCluster, releas
         status, said, stderr = fake.coord(f"{command} --to={release}")
         assert (status, said) == (1, "")
         assert stderr.startswith(
-            f'Error: invalid argument "{release}" for "--to" flag: coord knows the releases 0.1 to {__version__}'
+            f'Error: invalid argument "{release}" for "--to" flag: expected a release from 0.1 to {__version__}'
         )
 
 
 def test_a_refusal_shows_the_nodes_reason(fake: FakeCluster, monkeypatch: pytest.MonkeyPatch) -> None:
-    why = "coord: cluster version 2 is not possible now: n2 (8) cannot be reached"
-    answers: list[ApiError] = [OutcomeUnknown("etcdserver: the change may still happen"), FailedPrecondition(why)]
+    why = "coord: cannot change the cluster version to 2: n2 (8) cannot be reached"
+    answers: list[ApiError] = [OutcomeUnknown("etcdserver: the change may still take effect"), FailedPrecondition(why)]
 
     def change(self: Member, version: int) -> int:
         raise answers.pop(0)
@@ -321,7 +336,7 @@ def test_a_refusal_shows_the_nodes_reason(fake: FakeCluster, monkeypatch: pytest
     monkeypatch.setattr(Member, "change_version", change)
     status, said, stderr = fake.coord("finish")
     assert (status, said, answers) == (1, "", [])
-    assert stderr.partition("\n")[2] == f"Error: {why}\n'coord upgrade status' shows what each member waits for\n"
+    assert stderr.partition("\n")[2] == f"Error: {why}\n'coord upgrade status' shows what each member is waiting for\n"
 
 
 @pytest.mark.slow
@@ -332,7 +347,7 @@ def test_members_of_the_first_release_cannot_finish_and_need_no_lowering(fake: F
     assert fake.coord("lower")[0] == 0
     assert fake.coord("lower --to 0.2")[::2] == (
         1,
-        "Error: the cluster version is only 1\n'coord upgrade finish' raises it\n",
+        "Error: cannot lower the cluster version to 2, because it is only 1\n'coord upgrade finish' raises it\n",
     )
 
 
@@ -344,7 +359,9 @@ def test_a_version_change_waits_for_every_member_and_names_the_late_ones(
     fake.nodes["n1"].versions[0] = fake.nodes["n1"].versions[2] = 2
     status, said, stderr = fake.coord("finish")
     assert (status, said) == (1, "")
-    assert stderr.splitlines()[-2].startswith("Error: the cluster version is 2, but not yet on n2, n3")
+    assert stderr.splitlines()[-2].startswith(
+        "Error: the cluster version is now 2, but these members have not recorded it yet: n2, n3"
+    )
 
 
 @pytest.mark.slow
@@ -370,26 +387,33 @@ def test_a_member_that_cannot_record_the_cluster_version_is_named(fake: FakeClus
         fake.set_version(version)
         lose(fake, "n2", versions=[version, 2, noted, -1])
         status, output, _ = fake.coord(f"status {flags}")
-        assert output.splitlines()[1].endswith(f", space on its disk, to note cluster version {version}")
+        assert output.splitlines()[1].endswith(f", free disk space, to record cluster version {version}")
         assert (status, output.splitlines()[-1]) == (
             1,
-            f"next: free space on the disk of n2, outside the data directory: it is to note cluster version {version}",
+            f"next: free space on the disk of n2, outside the data directory: "
+            f"the space is needed to record cluster version {version}",
         )
 
 
 def test_status_does_not_suggest_a_finish_that_is_refused_because_members_differ(fake: FakeCluster) -> None:
-    error = "etcdserver: corrupt cluster: n2 differs from the others: replace it, then run 'coord alarm disarm'"
+    error = (
+        "etcdserver: corrupt cluster: n2 has different data than the other members: "
+        "replace it, then run 'coord alarm disarm'"
+    )
     assert "next: 'coord upgrade finish'" in fake.coord("status")[1]
     for node in fake.nodes.values():
         node.errors = ["memberID:8 alarm:CORRUPT ", error]
     status, output, _ = fake.coord("status")
-    assert (status, output.splitlines()[-1]) == (1, f"next: 'coord upgrade check' shows what is in the way: {error}")
+    assert (status, output.splitlines()[-1]) == (
+        1,
+        f"next: 'coord upgrade check' shows what blocks the upgrade: {error}",
+    )
 
 
 def test_positional_arguments_are_refused(fake: FakeCluster) -> None:
     for command in ("status", "check", "finish", "lower"):
         status, _, stderr = fake.coord(f"{command} 0.1")
-        assert (status, stderr.splitlines()[1]) == (128, "a release is given by --to")
+        assert (status, stderr.splitlines()[1]) == (128, "specify a release with --to")
 
 
 def test_check_reads_a_configuration_file_as_the_new_release_will(tmp_path: Path) -> None:
@@ -400,6 +424,6 @@ def test_check_reads_a_configuration_file_as_the_new_release_will(tmp_path: Path
     (found,) = check_config_file(str(file))
     assert found.member == str(file)
     assert "an-option-that-is-gone" in found.problem
-    assert "correct it before coord" in found.remedy
+    assert "fix this setting before you install coord" in found.remedy
     (missing,) = check_config_file(str(tmp_path / "none.toml"))
     assert "none.toml" in missing.problem

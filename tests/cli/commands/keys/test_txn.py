@@ -91,7 +91,7 @@ def test_an_invalid_operation_is_refused(line: str, status: int) -> None:
 
 @pytest.mark.parametrize("rest", [' mod("k") < "1"', " && x", " # old", '"', "\u00a0"])
 def test_nothing_may_follow_a_compare(rest: str) -> None:
-    with pytest.raises(CommandError, match="goes on after its comparison"):
+    with pytest.raises(CommandError, match="unexpected text after the comparison"):
         parse_compare(f'value("k") = "old"{rest}')
 
 
@@ -109,7 +109,7 @@ def test_quotes_within_a_word_and_spaces_of_unicode_belong_to_it() -> None:
 def test_flags_without_effect_are_reported(capsys: pytest.CaptureFixture[str]) -> None:
     assert parse_operation("get k --limit=1 --limit=2 --print-value-only") == parse_operation("get k --limit=2")
     assert capsys.readouterr().err.splitlines() == [
-        "Warning: --limit has several values: all but the last are ignored",
+        "Warning: --limit was given more than once with different values: only the last one is used",
         "Warning: --print-value-only is ignored in a transaction",
     ]
 
@@ -134,4 +134,4 @@ def test_a_pipe_that_stays_open_is_reported(
         monkeypatch.setattr(sys, "stdin", stdin)
         pipe.write(b"\n\n\n")
         assert read_transaction(lambda _: None) == ([], [], [])
-    assert "still open: what follows line 3 is ignored" in capsys.readouterr().err
+    assert "still open, but the transaction ended in line 3: any further input is ignored" in capsys.readouterr().err

@@ -34,7 +34,7 @@ def test_a_break_does_not_guess(tmp_path: Path) -> None:
             caller.request("POST", "/v3/lock/lock", json.dumps({"name": b64encode(b"job").decode(), "lease": lease}))
             until(lambda: "waits #1" in say(client, "locks")[1], 60, "the waiter in the list")
             assert "Nobody has job" in say(client, "locks break job --yes")[1]
-            assert "ask that owner to give the key up" in say(client, "locks break job --yes")[1]
+            assert "ask that owner to release the key" in say(client, "locks break job --yes")[1]
             assert say(client, f"locks break job --yes --lease={lease:x}")[0] == 1
             assert lease in client.leases()
             assert "coord once" not in say(client, "locks")[1]
@@ -43,4 +43,4 @@ def test_a_break_does_not_guess(tmp_path: Path) -> None:
             session.once("report", repr, every="1h")
         with closing(HTTPConnection(server.endpoint.removeprefix("http://"))) as caller:
             caller.request("POST", "/v3/lock/lock", json.dumps({"name": b64encode(b"report").decode(), "lease": lease}))
-            until(lambda: "belongs to the job report of 'coord once'" in say(client, "locks")[1], 60, "the cause")
+            until(lambda: "belongs to the 'coord once' job report" in say(client, "locks")[1], 60, "the cause")

@@ -102,8 +102,8 @@ def test_put_is_still_short_for_put_back(team):
             raise KeyError
         assert "put back: 1" in team.say(line.format(team.queue.list_set_aside()[0].id))
         assert team.queue.get(WAIT_S) == b"failed"
-    assert "by standard input" in team.say("put QUEUE 0123456789abcdef", status=1)
-    assert "has set no item aside" in team.say("s QUEUE")
+    assert "pass it on standard input" in team.say("put QUEUE 0123456789abcdef", status=1)
+    assert "has no items that were set aside" in team.say("s QUEUE")
 
 
 @pytest.mark.parametrize(
@@ -112,17 +112,17 @@ def test_put_is_still_short_for_put_back(team):
         ("put", "the name of the queue is missing", 128),
         ("put '' a", "the name of the queue is missing", 128),
         ("put QUEUE", "standard input is empty", 128),
-        ("put QUEUE a b", "stands in quotes", 128),
+        ("put QUEUE a b", "put quotes around", 128),
         ("put QUEUE a --delay 31d", "30 days", 128),
-        ("put QUEUE --all --delay 1s", "takes no --delay", 128),
-        ("work QUEUE", "one queue and a command", 128),
-        ("work QUEUE more -- true", "one queue and a command", 128),
+        ("put QUEUE --all --delay 1s", "--delay cannot be used with put-back", 128),
+        ("work QUEUE", "one queue name, followed by -- and the command", 128),
+        ("work QUEUE more -- true", "one queue name, followed by -- and the command", 128),
         ("work QUEUE -- no-such-command", "not found in $PATH", 1),
-        ("work QUEUE --concurrency 0 -- true", "--concurrency takes 1 to 100", 128),
-        ("work QUEUE --concurrency 101 -- true", "--concurrency takes 1 to 100", 128),
+        ("work QUEUE --concurrency 0 -- true", "--concurrency must be between 1 and 100", 128),
+        ("work QUEUE --concurrency 101 -- true", "--concurrency must be between 1 and 100", 128),
         ("work QUEUE --retry-delays 1s,x -- true", "--retry-delays: ", 128),
-        ("work QUEUE --time-limit 0s -- true", "--time-limit takes more than 0s", 128),
-        ("work QUEUE --attempts 0 -- true", "at least one attempt", 128),
+        ("work QUEUE --time-limit 0s -- true", "--time-limit must be longer than 0s", 128),
+        ("work QUEUE --attempts 0 -- true", "attempts must be at least 1", 128),
     ],
 )
 def test_a_mistake_is_named(team, line, said, status):
@@ -175,19 +175,19 @@ def test_the_time_limit_is_not_for_what_the_command_leaves_behind(team):
     team.work("--attempts=1 --time-limit=2.5s", "sh", "-c", "sleep 600 &")
     team.wait_until_empty()
     assert team.queue.list_set_aside() == []
-    assert "the command has ended, and coord waits for sleep[" in team.read("log")
+    assert "the command has exited, but coord is still waiting for sleep[" in team.read("log")
     assert "time limit" not in team.read("log")
 
 
 def test_a_stop_during_the_wait_for_a_leftover_keeps_the_success(team):
     team.queue.put(b"")
     worker = team.work("--grace=0s", "bash", "-c", "exec > >(exec sleep 600)")
-    until(lambda: "coord waits for" in team.read("log"), WAIT_S)
+    until(lambda: "coord is still waiting for" in team.read("log"), WAIT_S)
     worker.terminate()
     assert worker.wait(WAIT_S) == 0
     counts = team.queue.counts()
     assert (counts.waiting, counts.running, counts.delayed, counts.set_aside) == (0, 0, 0, 0)
-    assert "handed over" not in team.read("log")
+    assert "left to another worker" not in team.read("log")
 
 
 def test_a_failure_names_its_item_and_its_record_ends_with_the_error_output_as_plain_text(team):
@@ -283,7 +283,7 @@ def test_the_worker_outlasts_a_broken_profile_and_goes_on_as_another_user(team, 
     worker = team.work("", "sh")
     team.read("first")
     (team.directory / "profile").write_text("endpoints = [")
-    until(lambda: "keeps its last good profile" in team.read("log"), WAIT_S)
+    until(lambda: "keeps using the last valid version" in team.read("log"), WAIT_S)
     (team.directory / "profile").write_text((profiles / "other").read_text())
     with coord.connect_sync(profile=profiles / "other", timeout=WAIT_S) as other:
         until(lambda: any(one.program.startswith("coord") for one in other.client_list(user="other").clients), WAIT_S)
@@ -300,7 +300,7 @@ def test_once_ends_its_command_at_the_time_limit_and_the_next_caller_runs_it(tea
 
     status, said = once("0.2s", "sleep", "600")
     assert status == 124
-    assert said.endswith("Error: the command has failed: it has passed its time limit of 0.2 s\n")
+    assert said.endswith("Error: the command has failed: it exceeded its time limit of 0.2 s\n")
     assert once("1h", "echo", "ran") == (0, "ran\n")
     runs = [(run.status, run.error) for run in team.client.runs(team.name)]
     assert runs == [("succeeded", ""), ("failed", "TimeLimitExceeded")]

@@ -127,7 +127,8 @@ def test_an_import_leaves_alone_only_what_the_target_has(root, shop, say) -> Non
     kept = contents(root)
     shop.put("shop/color", b"bad")
     text = say("import -", stdin=exported)
-    assert 'The queue "shop/mail" is left alone\nThe job "shop/migrate" is left alone\n' in text
+    skipped = "is skipped: its keys are not changed"
+    assert f'The queue "shop/mail" {skipped}\nThe job "shop/migrate" {skipped}\n' in text
     assert contents(root) == kept
     listed = json.loads(say("import - --dry-run -w json", stdin=exported))["left_alone"]
     assert listed == [{"kind": "queue", "name": "shop/mail"}, {"kind": "job", "name": "shop/migrate"}]
@@ -135,7 +136,7 @@ def test_an_import_leaves_alone_only_what_the_target_has(root, shop, say) -> Non
     assert then.items() <= contents(root).items()
     root.delete("", prefix=True)
     for line in exported.splitlines():
-        assert "left alone" not in say("import -", stdin=line)
+        assert "is skipped" not in say("import -", stdin=line)
     assert contents(root) == then
 
 
@@ -185,14 +186,14 @@ def test_items_are_counted_listed_and_put_back(shop, say) -> None:
     assert (text.count("attempts: 1, last error: KeyError"), "\x1b" in text) == (3, False)
     first, second, _, end = map(json.loads, say("queue set-aside shop/mail -w jsonl").splitlines())
     assert (first["value"], second["value_base64"], end) == ("first", "/w==", {"count": 3})
-    assert "either ids or --all" in say("queue put-back shop/mail", status=128)
+    assert "either item ids or --all" in say("queue put-back shop/mail", status=128)
     assert "16 hexadecimal digits" in say("queue put-back shop/mail 7", status=128)
     assert "exactly one of --cron, --every and --id" in say("once shop/report -- true", status=128)
     assert "put back: 1" in say(f"queue put-back shop/mail {first['id']}")
-    assert "are not set aside" in say(f"queue put-back shop/mail {first['id']}", status=1)
+    assert "has no set-aside items with those ids" in say(f"queue put-back shop/mail {first['id']}", status=1)
     assert json.loads(say("queue put-back shop/mail --all -w json")) == {"put_back": 2}
     assert re.search(r"shop/mail +7 +2 +0 +0 ", say("queues shop/mail"))
-    assert "has set no item aside" in say("queue set-aside shop/mail")
+    assert "has no items that were set aside" in say("queue set-aside shop/mail")
 
 
 def test_the_metrics_count_all_and_name_none(root, shop, endpoint) -> None:
@@ -252,6 +253,8 @@ def test_once_takes_a_time_zone_and_says_why_it_skips(shop, say) -> None:
     assert "no time zone 'Berlin'" in once(0, "--timezone Berlin", status=128)
     with shop.session() as session:
         assert session.once("shop/report", lambda _: None, cron=f"0 0 15 {month} *", timezone="XXX-2")
-    assert re.search(r"Warning: .*six fields.*\nWarning: .* skips .*T22:05:00Z .* in XXX-2: it has run for", once(5))
+    assert re.search(
+        r"Warning: .*six fields.*\nWarning: .* skips .*T22:05:00Z .* in XXX-2: it has already run instead for", once(5)
+    )
     assert re.search(r"skips .*T21:05:00Z .* in XXX-3: ", once(5, "--timezone XXX-3"))
     assert [run.id[-12:] for run in shop.runs("shop/report")] == ["14T22:00:00Z"]

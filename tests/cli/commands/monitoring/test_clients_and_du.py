@@ -39,5 +39,5 @@ def test_both_commands_show_words_columns_and_json(capfd: pytest.CaptureFixture[
             first = json.loads(coord("clients", "--sort", "watches", "-w", "json"))["clients"][0]
             assert [first[name] for name in ("name", "protocol", "watches", "leases")] == ["probe", "JSON", 1, 1]
             assert "These are the first 1 of" in coord("clients", "--limit", "1")
-        assert "--sort takes one of" in coord("clients", "--sort", "colour", status=1)
-        assert "--depth takes" in coord("du", "--depth", "0", status=1)
+        assert "--sort must be one of" in coord("clients", "--sort", "colour", status=1)
+        assert "--depth must be at least 1" in coord("du", "--depth", "0", status=1)

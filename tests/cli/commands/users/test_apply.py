@@ -182,10 +182,10 @@ def test_a_file_that_does_not_fit_the_cluster_changes_nothing(host, root):
         root.apply(SHOP + "save-profile = 'missing/shop.toml'", status=3)
         assert "users.shop.save-profile: the directory" in root.errors
         root.apply(SHOP + "save-profile = 'root.password'", status=3)
-        assert "not this user's profile" in root.errors
+        assert "not a profile with this user's name and password" in root.errors
         for text in (SHOP, "users.root = {}"):
             root.apply(text, "--prune", "--user=shop:shop sesame", status=3)
-            assert "users.shop: this user runs the command" in root.errors
+            assert "users.shop: you are logged in as this user" in root.errors
         assert client.auth_status().revision == before
     assert root.apply("users.team = {prefix = 'a/'}\nusers.root = {}") == MATCHES
 
@@ -268,7 +268,7 @@ def test_an_old_node_and_a_wrong_line_are_named(root, monkeypatch):
     assert "missing.toml: No such file" in root.errors
     monkeypatch.setattr(BlockingClient, "quota_list", refuse)
     root.apply(SHOP, status=1)
-    assert "older than 0.6" in root.errors
+    assert "needs coord 0.6 or later, but the node runs an older release" in root.errors
 
 
 def test_only_root_sees_the_hash_of_a_password(host, root):
@@ -324,7 +324,7 @@ def test_a_profile_that_lacks_a_certificate_gets_a_warning(strict):
     node, _, operator = strict
 
     def check(name):
-        warning = f"{name} would be refused at https://{node.endpoint}: this node wants a certificate"
+        warning = f"{name} would be refused by https://{node.endpoint}: this node wants a certificate"
         assert operator.errors.count("would be refused") == operator.errors.count(warning) == 1
         assert "add cert and key" in operator.errors
 
@@ -358,7 +358,7 @@ def test_refresh_warns_of_each_endpoint_that_would_refuse_the_profile(strict):
         Path("c.toml").write_text(render_profile(Profile((urls[0],), str(files.ca))))
         operator = Operator()
         operator.run("profile", "refresh", "c.toml")
-    assert f"c.toml would be refused at {urls[1]}: this node wants a certificate" in operator.errors
+    assert f"c.toml would be refused by {urls[1]}: this node wants a certificate" in operator.errors
 
 
 def test_refresh_asks_for_no_password_of_another_user(strict, monkeypatch):

@@ -120,7 +120,7 @@ def test_only_their_owner_reads_keys_and_nothing_is_replaced_unasked(directory: 
     for line in ("ca", "node n1 10.0.0.5", "client alice", "client n1", "cluster n0=10.0.0.4,n1=10.0.0.5"):
         status, _, stderr = coord(line)
         assert status == 1
-        assert "exists already\n--force replaces it" in stderr
+        assert "already exists\npass --force to overwrite it" in stderr
         assert ("the CA's key is lost" in stderr) == (line == "ca")
         assert contents(directory) == before
     make("node n1 10.0.0.5 --force")
@@ -167,27 +167,27 @@ def test_a_name_that_another_command_takes_meanwhile_is_not_replaced(
     ("line", "message"),
     [
         ("ca here", "coord cert ca takes no arguments, but got here"),
-        ("ca --days 0", "--days takes 1 to 36500, not 0"),
-        ("node", "coord cert node needs a name"),
+        ("ca --days 0", "--days must be between 1 and 36500, but is 0"),
+        ("node", "coord cert node needs the name of the node"),
         ("node n1 https://10.0.0.5:7379", '"https://10.0.0.5:7379" is a URL\ngive only its host: 10.0.0.5'),
         ("node n1 https://", '"https://" is a URL without a host'),
-        ("node n1 10.0.0.5:7379", '"10.0.0.5:7379" has a port\ngive only the host: 10.0.0.5'),
-        ("node n1 [::1]:7379", '"[::1]:7379" has a port\ngive only the host: [::1]'),
+        ("node n1 10.0.0.5:7379", '"10.0.0.5:7379" must not include a port\ngive only the host: 10.0.0.5'),
+        ("node n1 [::1]:7379", '"[::1]:7379" must not include a port\ngive only the host: [::1]'),
         ("node n1 10.0.0.500", '"10.0.0.500" is neither a host name nor an IP address'),
         ("node n1 10.0.0.5,10.0.0.6", '"10.0.0.5,10.0.0.6" is neither a host name nor an IP address'),
         ("node n1 fe80::1%eth0", '"fe80::1%eth0" is neither a host name nor an IP address'),
         ("node n1 a..b", '"a..b" is neither a host name nor an IP address'),
-        ("node n1 0.0.0.0", "nobody can connect to 0.0.0.0"),
-        ("node n1 *.coord", "clients do not accept *.coord: what follows '*.' needs a dot"),
-        ("node *.coord.example", '"*.coord.example" cannot name a file'),
-        ("node ca", "ca is the name of the CA's files"),
-        (f"node {'n' * 33}.{'n' * 33}", "67 characters, and a certificate's name at most 64"),
+        ("node n1 0.0.0.0", "0.0.0.0 is a wildcard address, which clients cannot connect to"),
+        ("node n1 *.coord", "clients do not accept the wildcard *.coord: the domain after '*.' must contain a dot"),
+        ("node *.coord.example", 'file name, so it cannot be the wildcard "*.coord.example"'),
+        ("node ca", "ca is reserved for the CA's files"),
+        (f"node {'n' * 33}.{'n' * 33}", "67 characters, but a certificate's name may have at most 64"),
         ("cluster", "coord cert cluster needs NAME=HOST for each node"),
-        ("cluster n1=10.0.0.5,n2", '"n2" is not NAME=HOST'),
+        ("cluster n1=10.0.0.5,n2", '"n2" does not have the form NAME=HOST'),
         ("client", "coord cert client needs a name"),
         ("client alice bob", "coord cert client needs one name, but got alice bob"),
-        ("client ../alice", '"../alice" cannot name a file'),
-        ("client CA", "CA is the name of the CA's files"),
+        ("client ../alice", '"../alice" cannot be used as a file name'),
+        ("client CA", "CA is reserved for the CA's files"),
     ],
 )
 def test_wrong_arguments_are_refused_and_write_nothing(directory: Path, line: str, message: str) -> None:
@@ -215,7 +215,7 @@ def test_a_ca_that_cannot_sign_is_reported(directory: Path) -> None:
     (directory / "ca.key").write_bytes(Path("other/ca.key").read_bytes())
     assert "certs/ca.key is not the key of certs/ca.crt" in error_text()
     (directory / "ca.key").write_bytes(key[:50])
-    assert "certs/ca.key holds no private key that can be read" in error_text()
+    assert "certs/ca.key holds no valid private key" in error_text()
     for kind in KINDS:
         (directory / f"ca.{kind}").write_bytes((directory / f"alice.{kind}").read_bytes())
     assert "certs/ca.crt is not a CA certificate" in error_text()
@@ -260,12 +260,12 @@ def test_show_reports_what_is_wrong(directory: Path) -> None:
     write_all(directory, {"old": expired, "early": early}, replace=False)
     (directory / "n2.key").write_bytes((directory / "n1.key").read_bytes())
     assert problems("show certs/n1.crt") == []
-    assert problems("show certs/n2.crt") == ["certs/n2.key is not its key"]
-    assert problems("show certs/old.crt") == ["it has expired"]
-    assert problems("show certs/early.crt")[0].startswith("it is not valid before ")
+    assert problems("show certs/n2.crt") == ["the key in certs/n2.key does not match this certificate"]
+    assert problems("show certs/old.crt") == ["the certificate has expired"]
+    assert problems("show certs/early.crt")[0].startswith("the certificate is not valid before ")
     assert problems("show certs/none.crt certs/n1.key certs/n1.crt") == [
         "cannot read certs/none.crt: No such file or directory",
-        "certs/n1.key holds a key, and no certificate",
+        "certs/n1.key holds a private key, but no certificate",
     ]
     assert len(problems("show")) == 3
 
@@ -277,7 +277,7 @@ def test_show_follows_the_signatures_of_other_cas(directory: Path) -> None:
     company.cert_pem.write_to_path("company.pem")
     issued = company.create_child_ca().issue_cert("n1.example")
     issued.private_key_and_cert_chain_pem.write_to_path("certs/n1.crt")
-    assert problems("show certs/n1.crt") == ["the CA in certs/ca.crt did not sign it"]
+    assert problems("show certs/n1.crt") == ["the CA in certs/ca.crt did not sign this certificate"]
     assert problems("show certs/n1.crt --ca company.pem") == []
 
 
@@ -301,7 +301,7 @@ def test_without_cryptography_the_error_says_how_to_install_it(monkeypatch: pyte
         status, _, stderr = coord(line)
         assert status == 1
         assert stderr == (
-            "Error: certificates need the package cryptography from release 42 on\n"
+            "Error: working with certificates needs the Python package cryptography, version 42 or later\n"
             f"install it with: {sys.executable} -m pip install '{needed}'\n"
         )
 
@@ -339,7 +339,7 @@ def with_password(key: bytes) -> bytes:
         *((name, lambda data: indent(data.decode(), "  ").encode(), "indented") for name in FILES),
         ("n1.crt", lambda data: ssl.PEM_cert_to_DER_cert(data.decode()), "DER"),
         ("ca.crt", lambda data: ssl.PEM_cert_to_DER_cert(data.decode()), "DER"),
-        ("n1.crt", lambda data: data.rstrip() + data, "share a line"),
+        ("n1.crt", lambda data: data.rstrip() + data, "are on the same line"),
         ("n1.crt", b64encode, "base64"),
         ("n1.key", with_password, "encrypted"),
         ("ca.key", with_password, ""),
@@ -364,4 +364,4 @@ def test_show_finds_a_signer_that_is_no_ca(directory: Path) -> None:
     write_all(directory, {"alice": signer, "bob": make_client(signer, "bob", now, 10)}, replace=False)
     status, stdout, _ = coord("show certs/bob.crt --ca certs/alice.crt")
     assert status == 1
-    assert "the other side refuses it" in stdout
+    assert "is rejected in a test TLS handshake" in stdout

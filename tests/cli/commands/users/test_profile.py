@@ -47,9 +47,9 @@ def test_an_update_keeps_all_else(tmp_path):
 @pytest.mark.parametrize(
     ("line", "why"),
     [
-        ("profile refresh --profile=", "takes one profile"),
+        ("profile refresh --profile=", "requires exactly one profile"),
         ("profile refresh a --user=root:x", "leave out --user"),
-        ("profile refresh /", "no regular file"),
+        ("profile refresh /", "not a regular file"),
         ("profile refresh missing.toml", "No such file"),
         ("user passwd a --save-profile=", "is empty"),
         ("user passwd a --save-profile=a --end-old", "keeps the old"),
@@ -122,8 +122,8 @@ def test_a_repeated_user_add_leaves_no_stale_profile(host, path, tmp_path):
 def test_what_is_in_the_way_of_a_new_user_may_still_be_needed(host, path, capsys):
     assert host.run("role", "add", "taken") == 0
     for line, advice in (
-        (f"other --prefix=app/ --save-profile={path}", "move this one aside"),
-        (f"{path.name} --namespace=app/ --save-profile={path}", "move this one aside"),
+        (f"other --prefix=app/ --save-profile={path}", "move the existing one aside"),
+        (f"{path.name} --namespace=app/ --save-profile={path}", "move the existing one aside"),
         (f"{path.name} --prefix=app/ --save-profile={path}.new", "if no person or program logs in as that user"),
         (f"taken --prefix=app/ --save-profile={path}.new", "if no other user has that role"),
     ):
@@ -146,7 +146,7 @@ def test_a_new_password_has_no_gap_and_outlasts_a_crash(host, path, step, monkey
     assert new.password != old.password
     assert [one.name for one in path.parent.iterdir()] == [path.name]
     assert (host.run(*line), read_profile(path)) == (0, new)
-    assert "newest password already" in capsys.readouterr().out
+    assert "already has the newest password" in capsys.readouterr().out
 
     path.write_text(render_profile(old))
     put(path)
@@ -162,8 +162,8 @@ def test_the_profile_of_another_cluster_or_user_keeps_its_password(host, path, t
     update_profile(path, {"cacert": Files(tmp_path).ca.read_text(), "password": "of another cluster"})
     text = path.read_text()
     for name, why in (
-        (path.name, "another cluster\nname another file, or move this one aside"),
-        ("root", "not this user's"),
+        (path.name, "another cluster\nchoose another file, or move the existing one aside"),
+        ("root", "not a profile with this user's"),
     ):
         assert host.run("user", "passwd", name, f"--save-profile={path}") == 1
         assert why in capsys.readouterr().err

@@ -17,8 +17,8 @@ from coord.cli.main import main
         ("quota set a/ --bytes=9000000Ti", "--bytes takes a size above 0"),
         ("quota set a/ --bytes=1 --keys=1.5", "--keys takes a number above 0"),
         ("quota set a/ --keys=-1", "--keys takes a number above 0"),
-        ("user add a --quota=1Mi", "--quota needs --namespace, or one --prefix"),
-        ("user add a --quota=1Mi --prefix=a/,b/", "--quota needs --namespace, or one --prefix"),
+        ("user add a --quota=1Mi", "--quota needs --namespace, or exactly one --prefix"),
+        ("user add a --quota=1Mi --prefix=a/,b/", "--quota needs --namespace, or exactly one --prefix"),
         ("user add a --quota= --prefix=a/", "--quota takes a size above 0"),
     ],
 )

@@ -32,7 +32,7 @@ def test_a_missing_url_is_named(url: str) -> None:
     "url", ["s3://b/c/ # note", "s3://b/c/# note", "s3://b\t#note", "# note", "s3://b/ # http://a/"]
 )
 def test_a_comment_after_the_url_is_named(url: str) -> None:
-    with pytest.raises(CommandError, match="has a comment"):
+    with pytest.raises(CommandError, match="appears to contain a comment"):
         read(url, "--keep=7")
 
 

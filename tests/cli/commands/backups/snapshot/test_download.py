@@ -86,7 +86,7 @@ def test_two_saves_do_not_write_one_file(data: bytes, tmp_path: Path) -> None:
 
     def interrupted() -> Iterator[bytes]:
         yield data[:100]
-        with pytest.raises(CommandError, match="belongs to a save that still runs"):
+        with pytest.raises(CommandError, match="another save is still writing to"):
             to_file(chunks(data), path)
         yield data[100:]
 
@@ -178,7 +178,7 @@ def test_a_save_asks_the_next_node_before_it_waits(data: bytes) -> None:
 def test_a_save_can_wait_for_its_turn(data: bytes, monkeypatch: pytest.MonkeyPatch, capsys) -> None:
     node = BusyNode(data)
     monkeypatch.setattr(time, "sleep", node.polls.append)
-    with pytest.raises(CommandError, match="2 backups already"):
+    with pytest.raises(CommandError, match="already sending 2 backups"):
         next(fetch(cast(Settings, node), serializable=False))
     with pytest.raises(CommandError, match="no leader"):
         next(fetch(cast(Settings, RefusingNode(no_leader())), serializable=False, busy_wait_s=60))

@@ -26,7 +26,7 @@ def test_the_interval_is_a_positive_duration(wrong, tmp_path):
 def test_a_pipe_is_never_reported_as_a_backup():
     status, _, error = run_here(["snapshot", "save", "-", "--expect-every=24h"], clean_environ())
     assert status
-    assert b"name a file or URL" in error
+    assert b"save to a file or URL" in error
 
 
 def run_unit(tmp_path, failures, then="echo saved", **backup_env):

@@ -24,18 +24,23 @@ from tests.store.offline.test_restore import make_snapshot
 @pytest.mark.parametrize(
     ("data", "message"),
     [
-        (gzip.compress(b"x", mtime=0), "it is compressed\ngunzip <"),
+        (gzip.compress(b"x", mtime=0), "it is compressed by gzip\nunpack it"),
         (lzma.compress(b"x"), "it is compressed by xz\nunpack it"),
         (bz2.compress(b"x"), "it is compressed by bzip2\nunpack it"),
         (b"PK\x03\x04", "it is a zip archive\nunpack it"),
         pytest.param(tarfile.TarInfo("{a}").tobuf(), "it is a tar archive\nunpack it", id="tar"),
         pytest.param(tarfile.TarInfo("a").tobuf(tarfile.GNU_FORMAT), "it is a tar archive", id="GNU tar"),
-        pytest.param(b"x" * 257 + b"ustar" + bytes(300), "it does not begin like a snapshot", id="no tar"),
+        pytest.param(
+            b"x" * 257 + b"ustar" + bytes(300), "it does not start with the signature of a snapshot file", id="no tar"
+        ),
         (bytes(16) + b"\xde\xc0\xef\xbe", "needs the whole data directory"),
         (b"age-encryption.org/v1\n", "it is encrypted\nage -d"),
-        (b'{"key":"a","value":"b"}\n', "it has keys as text\ncoord import"),
-        (bytes(16) + b"\xde\xc0\xef\xbe", "it is the store of a data directory\ncoord recover --show DIR"),
-        (b"hello", "it does not begin like a snapshot"),
+        (b'{"key":"a","value":"b"}\n', "it looks like keys exported as JSON\ncoord import"),
+        (
+            bytes(16) + b"\xde\xc0\xef\xbe",
+            "it is the database file from a node's data directory\ncoord recover --show DIR",
+        ),
+        (b"hello", "it does not start with the signature of a snapshot file"),
         (b"", "it is empty"),
     ],
 )
@@ -70,7 +75,7 @@ def test_a_data_directory_is_recovered_and_not_restored(tmp_path: Path, capfd: p
 def test_a_backup_is_restored_and_not_imported(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
     file, _ = make_snapshot(tmp_path)
     assert main(["import", str(file)]) == 3
-    assert "makes a new cluster: coord snapshot restore" in capfd.readouterr().err
+    assert "can only start a new cluster, with 'coord snapshot restore'" in capfd.readouterr().err
 
 
 @pytest.mark.slow
@@ -102,14 +107,17 @@ def test_an_unsupported_flag_of_etcd_is_refused_and_changes_nothing(
 
 def test_an_etcd_snapshot_is_read_from_a_pipe_and_bad_input_is_named(tmp_path: Path) -> None:
     words = ["snapshot", "restore", "-", f"--data-dir={tmp_path / 'data'}"]
-    for data, message in ((gzip.compress(real("3.5")), b"it is compressed"), (real("3.5")[:50_000], b"is cut off")):
+    for data, message in (
+        (gzip.compress(real("3.5")), b"it is compressed by gzip"),
+        (real("3.5")[:50_000], b"is cut off"),
+    ):
         status, _, error = run_here(words, clean_environ(), data)
         assert (status, message in error) == (1, True)
     assert b"Restored 503 keys" in run_here(words, clean_environ(), real("3.5"))[1]
 
 
 @pytest.mark.parametrize(
-    ("name", "message"), [("missing/file", "No such file or directory"), ("-", "cannot go to a pipe")]
+    ("name", "message"), [("missing/file", "No such file or directory"), ("-", "cannot write to standard output")]
 )
 def test_an_export_reports_an_unwritable_destination(
     name: str, message: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]

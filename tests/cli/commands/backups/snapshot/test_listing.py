@@ -36,7 +36,10 @@ def run(*words: str) -> tuple[int, str]:
 @pytest.mark.parametrize("is_bucket", [True, False])
 def test_backups_are_listed_by_time_without_being_read(is_bucket: bool, bucket: FakeS3, tmp_path: Path) -> None:
     folder = FOLDER if is_bucket else f"{tmp_path}/"
-    assert run("snapshot", "list", folder) == (0, f"{folder} has no backup that coord has named.\n")
+    assert run("snapshot", "list", folder) == (
+        0,
+        f"No backups were found in {folder}. Only files that coord named automatically are listed.\n",
+    )
     for name, data in {FOREIGN: b"", NEW: bytes(2_000), OLD: b"old", "notes": b""}.items():
         bucket.objects[f"coord/{name}"] = data
         (tmp_path / name).write_bytes(data)
@@ -47,7 +50,7 @@ def test_backups_are_listed_by_time_without_being_read(is_bucket: bool, bucket: 
     assert (status, head.split()) == (0, ["TIME", "CLUSTER", "REVISION", "SIZE", "FILE"])
     assert [row.split()[-1] for row in rows] == [folder + name for name in (OLD, NEW, FOREIGN)]
     assert rows[1].split()[:-1] == ["2027-01-02T03:04:05Z", "00000000000000ff", "12", "2.0", "kB"]
-    assert last == "Files with other names are not shown: 1."
+    assert last == "Files that are not shown, because they are not named like coord's backups: 1."
     assert folder + NEW in run("snapshot", "list", folder, "-w", "table")[1]
     listed = json.loads(run("snapshot", "list", folder, "-w", "json")[1])
     facts = {"time": "2027-01-02T03:04:05Z", "cluster": "00000000000000ff", "revision": 12, "size_bytes": 2_000}
@@ -57,7 +60,7 @@ def test_backups_are_listed_by_time_without_being_read(is_bucket: bool, bucket: 
 
 def test_a_folder_that_cannot_be_listed_is_not_called_empty(bucket: FakeS3, tmp_path: Path) -> None:
     bucket.faults["list"] = [lambda _: refusal(403, "AccessDenied", "write only")]
-    said = f"Error: cannot list {FOLDER}: the credentials have no permission for that (403 AccessDenied: write only)\n"
+    said = f"Error: cannot list {FOLDER}: the credentials do not permit this operation (403 AccessDenied: write only)\n"
     assert run("snapshot", "list", FOLDER) == (1, said)
     assert run("snapshot", "list", f"{tmp_path}/typo") == (1, f"Error: {tmp_path}/typo: No such file or directory\n")
     assert [run("snapshot", "list", *words)[0] for words in ([], [""], ["a", "b"])] == [128] * 3

@@ -56,15 +56,18 @@ def test_the_restore_point_is_a_revision_or_a_time(text: str, moment: RestorePoi
 
 @pytest.mark.parametrize("text", ["", "yesterday", "-5", "5y", "08:60", "2027-13-01", "٣"])
 def test_an_invalid_restore_point_is_refused(text: str) -> None:
-    with pytest.raises(CommandError, match=r"--at.*allowed are a revision, and a time such as .*2027-01-31T09:55:00Z"):
+    with pytest.raises(CommandError, match=r"--at.*must be a revision, or a time such as .*2027-01-31T09:55:00Z"):
         parse([f"--at={text}"], FILE_FLAGS)
 
 
 def test_wrong_flags_are_refused_before_the_replay(made: tuple[Path, Path, History], tmp_path: Path) -> None:
     file, files, _ = made
-    with pytest.raises(CommandError, match="--at needs an archive of the log"):
+    with pytest.raises(CommandError, match="--at cannot be used without --archive"):
         restore(file, tmp_path / "data", "--at=17")
-    with pytest.raises(NodeError, match="nowhere is no directory: --archive takes what --archive-dir of the nodes was"):
+    with pytest.raises(
+        NodeError,
+        match="nowhere is not a directory: --archive must be the directory that the nodes used as --archive-dir",
+    ):
         restore(file, tmp_path / "data", "--at=17", f"--archive={tmp_path / 'nowhere'}")
     (tmp_path / "data").mkdir()
     (tmp_path / "data" / "mine").write_text("x")
@@ -89,7 +92,9 @@ def test_a_killed_replay_leaves_nothing(
         assert not path.exists()
     assert steps > 20
     shutil.rmtree(path, ignore_errors=True)
-    assert restore(file, path, *flags) == ["The archive brought it to revision 12, of 2027-01-15 08:00:14Z."]
+    assert restore(file, path, *flags) == [
+        "The archive was replayed up to revision 12, written at 2027-01-15 08:00:14Z."
+    ]
     assert not list(tmp_path.glob(".*")), "the last restore has cleaned up after the others"
     machine, close = opened(path)
     assert machine.revision > 12 + JUMP
