@@ -264,7 +264,13 @@ MUTANTS: Final = (
     Mutant(
         "add before all members know the flag",
         "S15",
-        (Patch("coord.protocol.check", "shape.fields if ADDS.is_on(version) else", "shape.fields if version else"),),
+        (
+            Patch(
+                "coord.protocol.check",
+                "_ITEMS_WITHOUT_ADD and not ADDS.is_on(version):",
+                "_ITEMS_WITHOUT_ADD and not version:",
+            ),
+        ),
         SEEDS_MAX,
         finds="than the model",
         setting="counters releases",

@@ -125,8 +125,8 @@ MUTANTS: Final = (
         "S1",
         (
             _ELECTION,
-            'if state.member_id in state.configuration.blank:\n            return "it is blank',
-            'if False:\n            return "it is blank',
+            'if state.member_id in state.configuration.blank:\n            return "the voter cannot vote',
+            'if False:\n            return "the voter cannot vote',
         ),
     ),
     # ZOOKEEPER-1154.
