@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
+from enum import StrEnum
 from math import inf
 from typing import Final
 
@@ -54,9 +55,31 @@ _SAVED_S: Final = 7.0
 """A power cut takes back the times of last life of so long."""
 _OVER_S: Final = 12.0
 """Members log the end of a condition when it has been quiet for ten seconds."""
-_LASTING: Final = re.compile(
-    "It is still ongoing|The logs do not show that it has ended|It has not come back|No write succeeds"
-)
+
+
+class Claim(StrEnum):
+    """The pattern of each sentence that the judge checks.
+
+    If `coord explain` rewords one, its check stops in silence. So `tests/simulation/test_explain_patterns.py` has an
+    incident for each of them.
+    """
+
+    ONGOING = "It is still ongoing"
+    NO_END = "The logs do not show that it has ended"
+    NOT_BACK = "It has not come back"
+    NO_WRITES = "No write succeeds"
+    PAUSE = r"Writes paused for (?:at least )?([\d.]+) s"
+    HOSTS_REBOOTED = "The hosts of (.*) rebooted"
+    HOST_REBOOTED = "Its host has rebooted"
+    DOWNTIME = r"down for at most ([\d.]+) s"
+    ONE_WAY = " did not reach "
+    OLD_CLUSTER = r"to replace cluster (\w+)"
+    NEW_CLUSTER = r"created cluster (\w+)"
+    CHOSEN_CLUSTER = r"because cluster (\w+)"
+    STOPPED = "[^.:]* stopped serving"
+
+
+_LASTING: Final = (Claim.ONGOING, Claim.NO_END, Claim.NOT_BACK, Claim.NO_WRITES)
 
 
 def facts_behind(incident: Incident, truth: Truth) -> list[Fact]:
@@ -90,7 +113,7 @@ def facts_named(incident: Incident, truth: Truth) -> Iterator[Fact]:
 
 def untruths(incident: Incident, truth: Truth, logs_end_s: float) -> Iterator[str]:
     """Yield what is false in an incident. What it calls lasting must last until the logs of its witnesses end."""
-    is_lasting = bool(_LASTING.search(incident.summary))
+    is_lasting = any(re.search(claim, incident.summary) for claim in _LASTING)
     if not truth.is_real:
         yield from _false_pauses(incident, truth)
         yield from _false_power_cuts(incident, truth)
@@ -130,7 +153,7 @@ def _has_held(part: Incident, truth: Truth) -> bool:
 
 
 def _false_pauses(incident: Incident, truth: Truth) -> Iterator[str]:
-    for said in re.findall(r"Writes paused for (?:at least )?([\d.]+) s", incident.summary):
+    for said in re.findall(Claim.PAUSE, incident.summary):
         gap_s = truth.longest_gap_s(incident.began_s, (incident.ended_s or inf) + float(said))
         if float(said) > gap_s + _PAUSE_ERROR_S:
             yield f"writes paused for only {gap_s:.1f} s"
@@ -139,12 +162,12 @@ def _false_pauses(incident: Incident, truth: Truth) -> Iterator[str]:
 def _false_power_cuts(incident: Incident, truth: Truth) -> Iterator[str]:
     began_s = incident.began_s - _LATE_S
     ended_s = incident.ended_s or inf
-    booted = _names("".join(re.findall(r"The hosts of (.*) rebooted", incident.summary)))
-    for name in sorted(booted | ({incident.node or ""} if "Its host has rebooted" in incident.summary else set())):
+    booted = _names("".join(re.findall(Claim.HOSTS_REBOOTED, incident.summary)))
+    for name in sorted(booted | ({incident.node or ""} if Claim.HOST_REBOOTED in incident.summary else set())):
         # A simulated host boots in no time, and clocks are aligned only roughly.
         if not truth.find(["booted"], name, began_s - _SAVED_S, ended_s + 0.5):
             yield f"the host of {name} did not boot"
-    bounds_s = [float(one) for one in re.findall(r"down for at most ([\d.]+) s", incident.summary)]
+    bounds_s = [float(one) for one in re.findall(Claim.DOWNTIME, incident.summary)]
     if incident.facts and (cause := incident.facts.cause) and cause.is_upper_bound:
         bounds_s.append(cause.outage_s)
     for bound_s in bounds_s:
@@ -162,7 +185,7 @@ def _false_links(incident: Incident, truth: Truth) -> Iterator[str]:
     if spared := _blamed(incident).difference(*(fact.members for fact in facts)):
         yield f"the links of {min(spared)} were whole"
     elif incident.kind == "one_way_link":
-        senders, receivers = map(_names, sentence.split(" did not reach "))
+        senders, receivers = map(_names, sentence.split(Claim.ONE_WAY))
         links = [one for one in facts if one.members[0] in senders and one.members[1] in receivers]
         for part in _parts(incident):
             during = (one for one in links if one.overlaps(part.began_s - _LATE_S, part.ended_s or inf))
@@ -172,12 +195,12 @@ def _false_links(incident: Incident, truth: Truth) -> Iterator[str]:
 
 def _false_successors(incident: Incident, truth: Truth, facts: list[Fact]) -> Iterator[str]:
     """In these runs the lost cluster is always the one that stops."""
-    olds = re.findall(r"to replace cluster (\w+)", incident.summary)
-    news = re.findall(r"(?:created|because) cluster (\w+)", incident.summary)
+    olds = re.findall(Claim.OLD_CLUSTER, incident.summary)
+    news = re.findall(Claim.NEW_CLUSTER, incident.summary) + re.findall(Claim.CHOSEN_CLUSTER, incident.summary)
     olds += [incident.cluster] * (incident.kind == "cluster_stopped")
     if {int(one, 16) for one in olds} - set(truth.replaced) or {int(one, 16) for one in news} & set(truth.replaced):
         yield "not in that order"
-    stopped = _names("".join(re.findall(r"[^.:]* stopped serving", incident.summary)))
+    stopped = _names("".join(re.findall(Claim.STOPPED, incident.summary)))
     for name in sorted(stopped):
         if not truth.find(["gave way"], name, min(one.began_s for one in facts), incident.ended_s or inf):
             yield f"{name} did not stop"

@@ -28,6 +28,8 @@ _OF_CLIENTS: Final = {
     "is refused": "refusal",
     "is answered": "answer",
 }
+WAS_REFUSED: Final = "{} was refused"
+"""An incident about a user who lost access must have these words."""
 _DROPPED_S: Final = 4.0
 """Members give up a silent link within this time."""
 _SLOW_S_MAX: Final = 4.0
@@ -211,12 +213,12 @@ class Truth:
             case "deletes" if action["keys"] >= LARGE_DELETE_KEYS:
                 self.facts.append(Fact("large delete", (), at_s, at_s + _LEASE_S, details=action))
             case "takes access":
-                self.facts.append(Fact("lost access", (), at_s, at_s + 1, f"{action['user']} was refused"))
+                self.facts.append(Fact("lost access", (), at_s, at_s + 1, WAS_REFUSED.format(action["user"])))
 
     def _read_client(self, action: Action, member: str, at_s: float) -> None:
         match action["what"]:
             case "role ends":
-                self.facts.append(Fact("revoked role", (), at_s, inf, f"{action['name']} was refused", action))
+                self.facts.append(Fact("revoked role", (), at_s, inf, WAS_REFUSED.format(action["name"]), action))
             case what if what in _OF_CLIENTS:
                 self.facts.append(Fact(_OF_CLIENTS[what], (), at_s, at_s, details=action))
 
