@@ -34,7 +34,8 @@ def test_a_report_changes_nothing_and_is_told_as_the_word_of_a_client():
         assert node.machine.applied_index == before
         ((kind, _, _, _, summary, advice, _),) = (await client.request(Method.INCIDENTS, []))[0]
         assert kind == "rollback_reported"
-        assert "says that it had seen revision 274, and then found the cluster at 66. That is only the word" in summary
+        report = "reports that it had seen revision 274, but later found the cluster at revision 66."
+        assert f"{report} This is an unverified client report" in summary
         assert "Check whether the cluster has gone back" in advice
         assert "coord " not in summary + advice
 

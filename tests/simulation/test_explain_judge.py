@@ -56,7 +56,7 @@ ACTIONS = [
     [
         ("member_died", "n1", 10, "Writes paused for 2.0 s.", ""),
         ("member_died", "n1", 10, "Writes paused for 4.0 s.", "writes paused for only 2.0 s"),
-        ("member_died", "n1", 10, "It is not back.", "it was over"),
+        ("member_died", "n1", 10, "It has not come back.", "it was over"),
         ("member_died", "n2", 10, "", "no such fault"),
         ("member_died", "n1", 15, "", "no such fault"),
         ("member_restarted", "n1", 10, "", "no such fault"),
@@ -277,12 +277,12 @@ def test_a_refusal_after_the_holder_gave_up_is_no_refused_renewal(gave_up_s: flo
 @pytest.mark.parametrize(
     ("kind", "at_s", "summary", "why"),
     [
-        ("cluster_met", 20, "A restore made cluster c2 to replace cluster c1.", ""),
-        ("cluster_met", 10, "A restore made cluster c2 to replace cluster c1.", "no such fault"),
-        ("cluster_met", 20, "A restore made cluster c1 to replace cluster c2.", "not in that order"),
-        ("cluster_stopped", 21, "n2 stopped serving, because cluster c2 serves.", ""),
-        ("cluster_stopped", 21, "n2 stopped serving, because cluster c1 serves.", "not in that order"),
-        ("cluster_stopped", 21, "n2 and n3 stopped serving, because cluster c2 serves.", "n3 did not stop"),
+        ("cluster_met", 20, "A restore created cluster c2 to replace cluster c1.", ""),
+        ("cluster_met", 10, "A restore created cluster c2 to replace cluster c1.", "no such fault"),
+        ("cluster_met", 20, "A restore created cluster c1 to replace cluster c2.", "not in that order"),
+        ("cluster_stopped", 21, "n2 stopped serving, because cluster c2 has replaced it.", ""),
+        ("cluster_stopped", 21, "n2 stopped serving, because cluster c1 has replaced it.", "not in that order"),
+        ("cluster_stopped", 21, "n2 and n3 stopped serving, because cluster c2 has replaced it.", "n3 did not stop"),
         ("slow_disk", 30, "The disks of n1 and n2 were slow.", ""),
         ("slow_disk", 30, "The disks of n1, n2 and n3 were slow.", "the disk of n3 was fast"),
     ],

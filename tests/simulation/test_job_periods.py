@@ -54,7 +54,9 @@ async def test_a_late_caller_is_refused_once_its_period_is_forgotten(client, ses
     assert len(await keys(client, "job/once/period/")) == 3
     assert not await come_late(dates, session, 2 * 60)
     for late in range(3, 16):
-        with pytest.raises(RunFailed, match=r"has forgotten such old periods.* may run a second time, delete"):
+        with pytest.raises(
+            RunFailed, match=r"periods this old have been pruned.* acceptable .* run a second time, delete"
+        ):
             await come_late(dates, session, late * 60)
     # The bound is stored, and does not follow from the number of marks.
     await client.delete("job/once/period/", prefix=True)
@@ -119,7 +121,7 @@ async def test_short_periods_push_out_no_long_one_that_lasts(client, session, da
     await run_periods(dates, session, 3)
     assert len(await keys(client, "job/once/period/")) == 3
     await forget_the_schedules(client)
-    with pytest.raises(RunFailed, match="has forgotten"):
+    with pytest.raises(RunFailed, match="periods this old have been pruned"):
         await come_late(dates, session, 3600, every="1h")
 
 
@@ -277,7 +279,7 @@ async def test_a_clock_that_goes_wrong_during_the_wait_does_not_move_the_bound(c
 
 @pytest.mark.parametrize(("every", "run_id"), [(60, None), (None, "a")])
 def test_cron_goes_with_no_other_schedule(every, run_id):
-    with pytest.raises(ValueError, match="cron= alone"):
+    with pytest.raises(ValueError, match="exactly one of every=, id= and cron="):
         steps.job_of("j", every, run_id, False, lambda: 0, "@daily")
 
 

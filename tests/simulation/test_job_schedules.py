@@ -112,14 +112,16 @@ def with_a_job(scenario):
 async def test_callers_follow_the_zone_of_the_first_one_through_a_change_of_the_clocks(job):
     for day, hour in ((26, 2), (27, 2), (28, 1)):
         assert await job.call(f"{day} {hour}:00", THREE, BERLIN, at_most_once=True) is True
-        assert f"fits no firing of '{THREE}' in {BERLIN}" in await job.call(f"{day} 3:00", THREE, at_most_once=True)
+        assert f"does not match any scheduled time of '{THREE}' in {BERLIN}" in await job.call(
+            f"{day} 3:00", THREE, at_most_once=True
+        )
     await job.call("29 3:00", THREE)
     assert job.ran == ["26 02:00", "27 02:00", "28 01:00", "29 01:00"]
 
 
 @with_a_job
 async def test_a_zone_that_nobody_has_named_gets_a_warning_on_a_host_with_other_offsets(job):
-    warning = f"keeps the time zone UTC of its first host, but this host has {ATHENS}"
+    warning = f"uses the time zone UTC of the host that first ran it, but this host is in {ATHENS}"
     await job.call("1 3:00", THREE)
     assert await job.call("1 3:00", THREE, "XXX0") == ""
     assert warning in await job.call("1 3:00", THREE, ATHENS)
@@ -132,13 +134,13 @@ async def test_a_zone_that_nobody_has_named_gets_a_warning_on_a_host_with_other_
     job.caplog.clear()
     await job.call("4 3:00", THREE, ATHENS)
     await job.supervise(["4 12:00", "5 4:00"], FOUR)
-    assert "keeps the time zone" not in job.caplog.text
+    assert "uses the time zone" not in job.caplog.text
 
 
 @with_a_job
 async def test_a_host_that_differs_only_in_summer_warns_of_the_zone_in_winter(job):
     await job.call("1 2:00", THREE, "XXX-1")
-    assert "keeps the time zone XXX-1" in await job.call("1 2:00", THREE, BERLIN)
+    assert "uses the time zone XXX-1" in await job.call("1 2:00", THREE, BERLIN)
 
 
 @with_a_job
@@ -187,9 +189,9 @@ async def test_a_changed_schedule_begins_at_its_next_firing(job):
     assert "has run for 2027-03-01T03:00:00Z" in await job.call("1 12:00", "0 5 * * *")
     assert [await job.is_overdue(when) for when in ("2 5:59", "2 6:01")] == [False, True]
     await job.call("2 5:05", "0 5 * * *")
-    assert "begins with 2027-03-02T13:00:00Z" in await job.call("2 12:01", "1h")
+    assert "first run under the new one is for 2027-03-02T13:00:00Z" in await job.call("2 12:01", "1h")
     await job.call("2 13:30", "1h")
-    assert "in its place" in await job.call("2 13:40", "1d")
+    assert "run instead for" in await job.call("2 13:40", "1d")
     await job.call("3 9:00", "1d")
     assert job.ran == ["01 03:00", "02 05:00", "02 13:00", "03"]
 
@@ -215,14 +217,14 @@ async def test_the_first_call_that_cron_makes_for_a_new_line_runs(job):
 async def test_a_move_to_an_hour_that_has_just_passed_loses_no_day(job):
     await job.call("1 4:00", FOUR)
     await job.call("2 3:30", THREE)
-    assert "in its place" in await job.call("2 4:00", FOUR)
+    assert "run instead for" in await job.call("2 4:00", FOUR)
     assert job.ran == ["01 04:00", "02 03:00"]
 
 
 @with_a_job
 async def test_a_firing_before_the_last_run_is_over(job):
     await job.call("2 3:20", FOUR)
-    assert "begins with" in await job.call("2 3:30", THREE)
+    assert "first run under the new one is for" in await job.call("2 3:30", THREE)
 
 
 @with_a_job
@@ -285,7 +287,7 @@ async def test_close_lines_that_an_older_release_has_both_run_go_on(job):
 async def test_a_mark_of_an_older_release_for_another_schedule_hides_no_change(job):
     await job.call_as_0_5("1 3:00", "0 3,15 * * *")
     await job.call_as_0_5("1 15:00", "0 3,15 * * *")
-    assert "in its place" in await job.call("1 16:00", "0 3,16 * * *")
+    assert "run instead for" in await job.call("1 16:00", "0 3,16 * * *")
 
 
 @with_a_job
@@ -323,10 +325,10 @@ async def test_two_schedules_whose_firings_are_far_apart_both_run(job):
 async def test_a_failed_run_is_repeated_by_the_new_schedule_unless_it_runs_at_most_once(job):
     with suppress(KeyError):
         await job.call("1 4:00", FOUR, work=fail)
-    with pytest.raises(RunFailed, match="began for 2027-03-01T04:00:00Z"):
+    with pytest.raises(RunFailed, match="was started for 2027-03-01T04:00:00Z"):
         await job.call("1 5:00", THREE, at_most_once=True)
     assert await job.call("1 5:00", THREE) is True
-    assert "in its place" in await job.call("1 5:10", FOUR)
+    assert "run instead for" in await job.call("1 5:10", FOUR)
 
 
 @with_a_job
@@ -335,7 +337,7 @@ async def test_a_rollback_to_a_long_period_repeats_nothing(job):
     await job.call("1 3:00", THREE)
     for hour in range(3, 9):
         await job.call(f"2 {hour}:00", "0 * * * *")
-    assert "may have run" in await job.call("2 8:30", THREE)
+    assert "may already have run" in await job.call("2 8:30", THREE)
     assert await job.call("3 3:00", THREE) is True
 
 
@@ -395,7 +397,7 @@ async def test_damaged_schedules_are_not_guessed(job):
 async def test_only_a_call_that_fits_no_firing_says_so_and_only_once(job):
     await job.call("1 3:00", THREE)
     assert await job.call("1 3:00", THREE) == ""
-    assert "fits no firing" in await job.call("1 3:01", THREE)
+    assert "does not match any scheduled time" in await job.call("1 3:01", THREE)
     assert await job.call("1 3:02", THREE) == ""
     await job.call("2 3:30", THREE)
     assert await job.call("2 3:30", THREE) == ""
@@ -415,7 +417,7 @@ async def test_a_supervisor_wakes_by_the_jobs_zone(job):
     await job.call("1 1:00", THREE)
     await job.supervise(["1 12:00", "2 1:00"], THREE)
     assert job.ran == ["01 01:00", "02 01:00"]
-    assert all("keeps the time zone" in message for message in job.caplog.messages)
+    assert all("uses the time zone" in message for message in job.caplog.messages)
     await job.supervise(["2 12:00", "3 2:00"], THREE, timezone=BERLIN)
     assert job.ran[2:] == ["03 02:00"]
 

@@ -273,7 +273,7 @@ def test_a_wrong_date_holds_no_item_back(wrong_by_s):
 async def test_bad_delays_and_ids_change_nothing(client, session):
     queue = client.queue("q")
     for delay in (-1, float("nan"), 31 * DAY_S, "5", None, True):
-        with pytest.raises((ValueError, TypeError), match="a delay is"):
+        with pytest.raises((ValueError, TypeError), match="a delay must be"):
             await queue.put(b"", delay=delay)
     for delays in ([], 5, None, [-1], "5"):
         with pytest.raises((ValueError, TypeError), match="delay"):
@@ -487,8 +487,8 @@ async def test_an_item_of_0_4_that_is_too_large_is_set_aside(client, session):
         await fail(queue, session, KeyError("x" * 999), attempts=2, retry_delays=[1])
     assert await done(queue, session, attempts=2, wait=0) == (b"small", 1)
     await session.close()
-    found = sorted((len(one.value), one.error[:15]) for one in await queue.list_set_aside())
-    assert found == [(size - 500, "KeyError: 'xxxx"), (size, "it is too large")]
+    found = sorted((len(one.value), one.error[:21]) for one in await queue.list_set_aside())
+    assert found == [(size - 500, "KeyError: 'xxxxxxxxxx"), (size, "the item is too large")]
     await client.put("q/set-aside/" + "f" * 16, b"behind")
     assert await queue.put_back() == 2
     assert [len(one.value) for one in await queue.list_set_aside()] == [size]

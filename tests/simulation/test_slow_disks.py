@@ -91,7 +91,7 @@ def test_followers_keep_their_watches_while_all_logs_hang() -> None:
             for one in cluster.names:
                 cluster.hang_disk(one)
             await cluster.advance(10)
-            assert "cannot write its log" in str(cluster.node(name).readiness.why_not_ready())
+            assert "cannot write its Raft log" in str(cluster.node(name).readiness.why_not_ready())
             assert watch.is_live
 
     play(scenario)
