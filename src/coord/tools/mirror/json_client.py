@@ -324,7 +324,7 @@ class Cluster:
     def _refusal(self, error: ApiError) -> MirrorError:
         reason, hint = describe_error(error)
         if self.flag_prefix:
-            hint = hint.partition(", or COORD_USER")[0].replace("--user", f"--{self.flag_prefix}user")
+            hint = hint.partition(" or COORD_USER")[0].replace("--user", f"--{self.flag_prefix}user")
         return MirrorError(
             f"the {self.role} refused the request: {reason}", hint, is_transient=error.kind in TRANSIENT_LIMITS
         )
