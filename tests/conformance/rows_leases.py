@@ -93,7 +93,7 @@ ROWS = section(
         >> either(
             coord=Refused(
                 Code.INVALID_ARGUMENT,
-                "coord: a lease id must be 1 … 9223372036854775807, or 0 to have one chosen",
+                "coord: a lease id must be between 1 and 9223372036854775807, or 0 to let the cluster choose one",
             ),
             etcd=Granted(-77, 60),
         ),

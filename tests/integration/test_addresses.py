@@ -76,7 +76,7 @@ def test_a_copy_of_a_running_host_is_refused(tmp_path: Path) -> None:
     cp -r n1 copy; sed -i s,/n1/,/copy/, copy/*.toml
     coord renumber --address 127.0.0.2 --dir copy 2>&1 | grep Error
     """
-    assert "n1 still runs at 127.0.0.1, and this host is a copy of it" in run(script, tmp_path)
+    assert "this host is a clone of the member n1, which is still running at 127.0.0.1" in run(script, tmp_path)
 
 
 def test_the_first_host_waits_for_the_others_and_finishes_after_a_crash(tmp_path: Path) -> None:
@@ -102,4 +102,4 @@ def test_without_registered_keys_a_host_moves_with_a_quorum_and_else_says_why_no
     kill -9 $(cat n3.pid)
     coord renumber --address 127.0.1.2 --dir n2 --wait 10s 2>&1 | grep ^Error
     """
-    assert "no registered key, so it needs a quorum" in run(script, tmp_path)
+    assert "no registered key, so changing its address needs a quorum" in run(script, tmp_path)

@@ -77,7 +77,7 @@ def test_a_restore_goes_back_to_the_moment_before_a_mistake(make_cluster: MakeCl
     for at in (moment, str(revision)):
         result = restore(cluster, backup, archive, f"--at={at}")
         assert result.returncode == 0, result.stderr
-        assert f"The archive brought it to revision {revision}, of 20" in result.stdout
+        assert f"The archive was replayed up to revision {revision}, written at 20" in result.stdout
         cluster["n1"].spawn()
         cluster["n1"].wait_ready()
         assert state(cluster["n1"].endpoint) == before

@@ -231,7 +231,10 @@ def test_a_password_changes_without_a_gap(node: NodeProcess) -> None:
     assert run(node, "--user=root:top user add carol:old")[0] == 0
     assert run(node, "--user=root:top user grant-role carol app")[0] == 0
     assert run(node, "--user=root:top user passwd carol --keep-old --interactive=false", b"new\n")[0] == 0
-    assert run(node, "--user=root:top user get carol")[1].splitlines()[2] == "Old password: not used lately"
+    assert (
+        run(node, "--user=root:top user get carol")[1].splitlines()[2]
+        == "Old password: still valid, but not used recently"
+    )
     for password in ("old", "new"):
         assert run(node, f"--user=carol:{password} get app/1")[0] == 0
     output = run(node, "--user=root:top user get carol")[1].splitlines()[2]
@@ -239,7 +242,7 @@ def test_a_password_changes_without_a_gap(node: NodeProcess) -> None:
     with coord.connect_sync(node.endpoint, user="carol", password="old", name="app") as late:
         late.put("app/2", b"x")
         assert "app from 127.0.0.1 at n1;" in run(node, "--user=root:top user get carol")[1]
-    assert run(node, "--user=root:top user passwd carol --end-old") == (0, "Old password ended\n")
+    assert run(node, "--user=root:top user passwd carol --end-old") == (0, "Old password revoked\n")
     assert run(node, "--user=carol:old get app/1")[0] == 2
     assert run(node, "--user=carol:new get app/1")[0] == 0
 
@@ -310,7 +313,10 @@ def test_auth_check_lists_the_clients_that_authentication_would_refuse(tmp_path:
                 call(channel, "Auth/Authenticate", "alice", "secret", gives="AuthenticateResponse")
             assert "gRPC" not in run(node, "auth check")[1], "it will log in when authentication is enabled"
         status, output = run(node, "auth check")
-        assert (status, output.splitlines()[0]) == (0, "nobody is connected without a user, but these were lately:")
+        assert (status, output.splitlines()[0]) == (
+            0,
+            "no client is connected without a user now, but these were within the last hour:",
+        )
         assert re.search(r"old-app from 127\.0\.0\.1 at n1, \d+ s ago", output)
     finally:
         node.cleanup()

@@ -57,7 +57,7 @@ def test_a_node_founds_no_cluster_until_its_backups_are_moved_away(tmp_path: Pat
         node.kill()
         shutil.rmtree(node.data)
         node.spawn()
-        assert f"beside its own backup {backup}." in node.wait_for_event("node.arrival.waiting")["reasons"][0]
+        assert f"while its own backup {backup} exists." in node.wait_for_event("node.arrival.waiting")["reasons"][0]
         assert not node.events("node.service.ready")
         backup.unlink()
         wait_until_ready(node)

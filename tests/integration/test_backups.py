@@ -80,7 +80,7 @@ def test_a_backup_goes_through_pipes_and_back(filled: ProcessCluster, tmp_path: 
     assert run("snapshot", "verify", "-", stdin=gzip.decompress(packed)).stdout.startswith(b"standard input is good")
     restored = run("snapshot", "restore", "-", f"--data-dir={tmp_path / 'data'}", stdin=gzip.decompress(packed))
     assert restored.stdout.startswith(b"Restored 16 keys"), restored
-    assert b"Wait out the longest TTL" in restored.stdout
+    assert b"wait for the longest TTL" in restored.stdout
 
 
 def test_a_backup_into_a_broken_pipe_does_not_look_complete(filled: ProcessCluster, tmp_path: Path) -> None:
@@ -94,7 +94,9 @@ def test_a_backup_into_a_broken_pipe_does_not_look_complete(filled: ProcessClust
     assert process.returncode != 0
     checked = run("snapshot", "verify", str(tmp_path / "cut"))
     assert checked.returncode != 0
-    assert re.search(rb"cut is not a complete snapshot: it ends within a chunk at offset \d+", checked.stderr), checked
+    assert re.search(
+        rb"cut is not a complete snapshot: it is truncated in the middle of the chunk at offset \d+", checked.stderr
+    ), checked
 
 
 def memory_mib(*words: str) -> float:

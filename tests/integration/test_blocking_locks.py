@@ -56,7 +56,10 @@ def test_the_key_of_a_lock_is_its_name_and_its_lease(shared: ProcessCluster) -> 
             assert kv.key == lock.key == b"resource/1/%x" % session.lease
             assert kv.value == b"mine"
             # The key is also a place in the queue: all contenders are visible, in order.
-            with client.session() as late, pytest.raises(LockTimeout, match=rf"resource/1/{session.lease:x} has it"):
+            with (
+                client.session() as late,
+                pytest.raises(LockTimeout, match=rf"it is held under the key resource/1/{session.lease:x}\b"),
+            ):
                 late.lock("resource/1", wait=0).__enter__()
 
 

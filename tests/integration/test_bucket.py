@@ -147,7 +147,7 @@ def test_the_names_beside_a_backup_raise_the_revision(filled: Server, store: S3S
     store.put(f"floor/{name_for(restored_id(saved.cluster_id, 1), ahead, LONG_AGO)}", b"never read")
     _, said = run("snapshot", "restore", f"{ROOT}/floor/", f"--data-dir={tmp_path / 'data'}")
     assert int(re.findall(r"The revision is now (\d+)", said)[0]) > ahead
-    assert "is older, but has a higher revision" in said
+    assert "is older than that backup, but has a higher revision" in said
 
 
 @pytest.mark.parametrize("fault", ["cut", "damaged", "signal"])
@@ -176,7 +176,7 @@ def test_a_backup_that_is_replaced_is_not_read_on(store: S3Store) -> None:
     store.put("replaced", b"one")
     stored = Stored.find(f"{ROOT}/replaced")
     store.put("replaced", b"two")
-    with pytest.raises(CommandError, match="replaced meanwhile"), stored.open() as pipe:
+    with pytest.raises(CommandError, match="replaced while it was being read"), stored.open() as pipe:
         pipe.read()
 
 
@@ -213,10 +213,10 @@ def test_each_failure_gets_one_sentence(filled: Server, port: int, monkeypatch: 
     for words in ("save s3://typo/a/", "save s3://typo/a", "verify s3://typo/a/", "verify s3://typo/a"):
         fails(words, "the bucket s3://typo does not exist", {})
     for words in (f"save {ROOT}/a/", f"verify {ROOT}/a"):
-        fails(words, "refuses the credentials", {"AWS_SECRET_ACCESS_KEY": f"{SECRET}x"})
-    fails(f"save {ROOT}/a/", "no permission", variables(port, "reader"))
-    fails(f"verify {ROOT}/a/", "no permission", variables(port, "writer"))
-    assert "has no backup" in run("snapshot", "verify", f"{ROOT}/empty/")[1]
+        fails(words, "rejected the credentials", {"AWS_SECRET_ACCESS_KEY": f"{SECRET}x"})
+    fails(f"save {ROOT}/a/", "do not permit this operation", variables(port, "reader"))
+    fails(f"verify {ROOT}/a/", "do not permit this operation", variables(port, "writer"))
+    assert "contains no backup" in run("snapshot", "verify", f"{ROOT}/empty/")[1]
     assert "it does not exist" in run("snapshot", "verify", f"{ROOT}/missing")[1]
     monkeypatch.setattr("coord.tools.bucket.storage.SILENCE_S", 0.3)
     monkeypatch.setattr("coord.tools.bucket.storage.RETRY_S", 1.0)
@@ -230,7 +230,7 @@ def test_each_failure_gets_one_sentence(filled: Server, port: int, monkeypatch: 
 def test_only_keep_and_the_choice_need_the_permission_to_list(filled: Server, port: int, tmp_path: Path) -> None:
     writer = variables(port, "writer")
     status, said = run("snapshot", "save", f"{ROOT}/blind/", "--keep=1", f"--endpoints={filled.endpoint}", **writer)
-    assert (status, "the new backup is saved, but --keep has failed" in said) == (1, True)
+    assert (status, "the new backup is saved, but the old backups could not be deleted for --keep" in said) == (1, True)
     url = re.findall(r"saved at (\S+):", said)[0]
     assert run("snapshot", "restore", url, f"--data-dir={tmp_path / 'data'}", **writer)[0] == 0
 
@@ -245,8 +245,8 @@ def test_an_odd_name_stops_no_save_and_no_restore(
     monkeypatch.setattr("obstore.list_with_delimiter", refuse)
     status, said = run("snapshot", "restore", save(filled, f"{ROOT}/odd/"), f"--data-dir={tmp_path / 'data'}")
     assert status == 0, said
-    assert said.startswith("Warning: the names of other backups cannot raise the revision")
-    assert r'the name "odd/Icon\r" has' in run("snapshot", "verify", f"{ROOT}/odd/")[1]
+    assert said.startswith("Warning: cannot list the other backups in the folder, so the new revision may not")
+    assert r'the object name "odd/Icon\r" contains' in run("snapshot", "verify", f"{ROOT}/odd/")[1]
 
 
 def test_the_backups_of_three_hosts_go_on_when_one_is_killed(store: S3Store, tmp_path: Path) -> None:

@@ -102,7 +102,7 @@ def test_a_rotation_disturbs_no_program_and_ends_the_old_ca(
     assert one.run("user", "add", "ann", "--prefix=ann/", f"--save-profile={new}") == 0
     shutil.copy(new, old)
     assert one.run("ca", "rotate", "--yes") == 1
-    assert "no rotation has begun" in capsys.readouterr().err
+    assert "no CA rotation has been started" in capsys.readouterr().err
 
     with running(new):
         assert one.run("ca", "rotate") == 0
@@ -119,7 +119,7 @@ def test_a_rotation_disturbs_no_program_and_ends_the_old_ca(
         assert "join token for n3" in out
         assert "--yes" in err
         assert one.run("upgrade", "lower", "--to=0.4") == 1
-        assert "the CA is being replaced" in capsys.readouterr().err
+        assert "cannot lower the cluster version during a CA rotation" in capsys.readouterr().err
         assert works(old, one)
         for host in (two, one):
             assert host.run("ca", "rotate", "--yes") == 0
@@ -158,11 +158,11 @@ def test_a_member_that_was_down_comes_back_and_a_removed_one_gets_nothing(
     for _ in range(2):
         sleeper.close()
         assert one.run("ca", "rotate") == 0
-        assert "n3 follows by itself" in capsys.readouterr().err
+        assert "n3 missed this step of the CA rotation, and will catch up automatically" in capsys.readouterr().err
         assert two.run("ca", "rotate", "--yes") == 1
         err = capsys.readouterr().err
-        assert "cannot end while a member may need it: n3" in err
-        assert "if it is lost for good" in err
+        assert "cannot retire the old CA while a member may still need it: n3" in err
+        assert "if it is permanently lost" in err
         sleeper.start("join")
         sleeper.wait_for("tls.ca.changed")
         assert two.run("ca", "rotate", "--yes") == 0

@@ -118,7 +118,7 @@ def test_one_backup_gives_equal_stores_and_another_gives_other_members(tmp_path:
 
 def test_a_damaged_database_is_to_be_kept(tmp_path: Path) -> None:
     (restored(tmp_path) / "member/snap/db").write_bytes(b"no database")
-    with pytest.raises(DamageError, match=r"member is damaged: move it out of .* and keep it"):
+    with pytest.raises(DamageError, match=r"member is corrupt: move it out of .* and keep it"):
         prepared(tmp_path)
 
 
@@ -228,7 +228,7 @@ def test_only_whole_lists_give_serial_numbers() -> None:
     assert read_trust(b"", der).revokes(128, read_trust(b"", b""))
     certificate = ssl.PEM_cert_to_DER_cert(trustme.CA().cert_pem.bytes().decode())
     for wrong in (certificate, pem + pem[:-40], *(der[:size] for size in range(len(der)))):
-        with pytest.raises(ValueError, match="no whole CRL"):
+        with pytest.raises(ValueError, match="no complete revocation list"):
             revoked_serials(wrong)
 
 
@@ -275,7 +275,7 @@ def test_a_node_takes_an_old_crl_foreign_files_unix_sockets_and_a_large_limit(
     assert "--max-request-bytes is 33554432" in node.log_path.read_text()
     assert "tls.certificate.ending" not in node.log_path.read_text()
     (node.data / "member/coord/identity").unlink()
-    with pytest.raises(DamageError, match="not a whole data directory"):
+    with pytest.raises(DamageError, match="not a complete data directory"):
         open_data_directory(
             RealDisk(), data_path(node.data), member=1, token="", random64=lambda: 1, ignores_others=True
         )

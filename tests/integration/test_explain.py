@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import io
 import json
+import re
 import subprocess
 import sys
 import time
@@ -95,14 +96,14 @@ def test_a_killed_leader_and_then_no_quorum(calm: ProcessCluster) -> None:
     said = subprocess.run(command, capture_output=True, text=True, check=True, timeout=WAIT_S).stdout
     assert f"{second} took over from {leader}" in said
     assert (f"Without {' and '.join(sorted((leader, second)))}, too few" if is_proven else "No quorum") in said
-    assert " lacks " not in said
-    assert all(f"{name} gave no events" in said for name in (leader, second))
+    assert not re.search(r"The log of \S+ is missing ", said)
+    assert all(f"Could not fetch the events of {name}:" in said for name in (leader, second))
 
 
 def test_one_endpoint_leads_to_all_members(calm: ProcessCluster, capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["explain", f"--endpoints={calm['n1'].endpoint}", "--dial-timeout=60s"]) == 0
     said = capsys.readouterr().out
-    assert "gave no events" not in said
+    assert "Could not fetch" not in said
     assert "There is no log of" not in said
 
 
@@ -114,7 +115,7 @@ def test_a_member_that_is_restarted(calm: ProcessCluster, capsys: pytest.Capture
     calm.start()
     expect(calm.directory, "member_restarted", name, since_s)
     assert main(["explain", f"--endpoints={calm[name].endpoint}", "--dial-timeout=60s"]) == 0
-    assert f"{name} was stopped in order" in capsys.readouterr().out
+    assert f"{name} was shut down cleanly" in capsys.readouterr().out
 
 
 def test_all_members_die_at_once_and_remember_it(make_cluster: MakeCluster) -> None:

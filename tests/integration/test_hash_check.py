@@ -61,7 +61,7 @@ def test_a_member_with_another_value_is_named_and_replaced(make_cluster: Callabl
 
     event = cluster[leader].wait_for_event("state.check.failed")
     assert event["members"] == [ids[name]]
-    remedy = f"{name} differs from the others: replace it, then run 'coord alarm disarm'"
+    remedy = f"{name} has different data than the other members: replace it, then run 'coord alarm disarm'"
     until(lambda: remedy in cluster[leader].http("/readyz")[1], TIMEOUT_S, "the way out is told")
     with coord.connect_sync(cluster[leader].endpoint, timeout=TIMEOUT_S) as client:
         with pytest.raises(CoordError, match="corrupt cluster"):

@@ -130,7 +130,7 @@ def test_a_member_with_a_rolled_back_disk_does_not_vote(cluster: ProcessCluster,
     # Before n1 is reached, the message names n1 too.
     remedy = "it recovers by itself once the other members have a leader: start n2"
     until(lambda: remedy in cluster["n3"].http("/readyz?verbose")[1], EVENT_TIMEOUT_S, remedy)
-    why = "n1 waits for n2: n3 counts in no quorum"
+    why = "n1 waits for n2: n3 does not count toward a quorum"
     until(lambda: why in cluster["n1"].http("/readyz?verbose")[1], EVENT_TIMEOUT_S, why)
     cluster["n2"].start()
     assert cluster.check_agreement()
@@ -169,7 +169,7 @@ def test_another_members_directory_is_refused(cluster: ProcessCluster) -> None:
     cluster["n3"].kill()
     cluster.wipe("n3")
     shutil.copytree(cluster["n2"].data, cluster["n3"].data)
-    assert "set --name and the peer URLs as they were" in refusal(cluster["n3"])
+    assert "set --name and the peer URLs back to their previous values" in refusal(cluster["n3"])
 
 
 @pytest.mark.nightly
@@ -209,7 +209,7 @@ def check_refused(copy: NodeProcess, member: NodeProcess) -> None:
     assert copy.process is not None
     assert copy.process.wait(START_TIMEOUT_S) == 1
     [failed] = copy.events("node.process.failed")
-    assert f"lives at {member.peer_url}" in failed["error"]
+    assert f"is already running at {member.peer_url}" in failed["error"]
     assert member.process is not None
     assert member.process.poll() is None
     address = member.wait_for_event("peer.member.copied")["address"]

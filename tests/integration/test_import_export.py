@@ -44,7 +44,7 @@ def test_settings_are_edited_as_text(node: NodeProcess, tmp_path: Path) -> None:
         file = written(tmp_path / "cfg.jsonl", text.replace("red", "green").encode())
         revision = client.revision
         status, output = run(node, "import", str(file), "--dry-run")
-        assert (status, output) == (0, "changed, cfg/color\n1 keys would be written, 1 are the same\n")
+        assert (status, output) == (0, "changed, cfg/color\n1 keys would be written, 1 already had the same value\n")
         assert client.status().header.revision == revision
         assert run(node, "import", str(file))[0] == 0
         assert [pair.value for pair in client.range("cfg/", prefix=True)] == [b"green", b"\xff"]
@@ -98,8 +98,8 @@ def test_a_lock_that_is_taken_between_the_read_and_the_write_keeps_its_lease(
         import_.run(parse([str(file)], import_.flags), settings)
         printed = capfd.readouterr()
         if (count, version) == (5_000, 4):
-            assert "the lock may have a second owner" in printed.err
-            assert printed.out == f"{count + 1} keys were written, 0 are the same\n"
+            assert "the lock may now have two holders" in printed.err
+            assert printed.out == f"{count + 1} keys were written, 0 already had the same value\n"
             assert owned[0].lost.wait(30)
             with pytest.raises(LockLost, match="without its lease"):
                 held.close()
@@ -107,7 +107,9 @@ def test_a_lock_that_is_taken_between_the_read_and_the_write_keeps_its_lease(
             pair = client.get(lock)
             assert pair is not None
             assert (pair.lease, printed.err) == (session.lease, "")
-            assert printed.out.startswith(f"{count} keys were written, 0 are the same\n1 keys with a lease were left")
+            assert printed.out.startswith(
+                f"{count} keys were written, 0 already had the same value\n1 keys with a lease were left"
+            )
 
 
 def test_a_snapshot_takes_no_key_from_another_owner(node: NodeProcess, tmp_path: Path) -> None:
@@ -117,7 +119,7 @@ def test_a_snapshot_takes_no_key_from_another_owner(node: NodeProcess, tmp_path:
         client.put("leased", b"", lease=(lease := client.lease_grant(600).id))
         status, output = run(node, "import", str(file))
         assert (status, client.lease_time_to_live(lease, keys=True).keys) == (0, [b"leased"])
-        assert output.startswith("502 keys were written, 0 are the same\nThe file has 503 keys")
+        assert output.startswith("502 keys were written, 0 already had the same value\nThe file has 503 keys")
 
 
 def test_a_snapshot_brings_locks_only_with_new_leases_and_in_their_order(node: NodeProcess, tmp_path: Path) -> None:
@@ -143,7 +145,7 @@ def test_all_data_of_an_etcd_snapshot_is_imported(node: NodeProcess, tmp_path: P
     with coord.connect_sync(node.endpoint) as client:
         client.put("app/color", b"red")
         status, output = run(node, "import", str(cut))
-        assert (status, f"{cut} is cut off: it ends at byte 50000 of 106496" in output) == (1, True)
+        assert (status, f"{cut} is truncated: it ends at byte 50000 of 106496" in output) == (1, True)
         status, output = run(node, "import", str(file), "--dry-run", "-w", "json")
         rows = {row["key"]: row["change"] for row in json.loads(output)["keys"]}
         assert (len(rows), rows["app/color"], rows["leased"], rows["alice"]) == (507, "changed", "new", "new user")
@@ -151,7 +153,7 @@ def test_all_data_of_an_etcd_snapshot_is_imported(node: NodeProcess, tmp_path: P
         status, output = run(node, "import", str(file))
         both = "503 keys, 1 leases, 3 users, 1 roles"
         assert (status, f"The file has {both}. The cluster now has {both}." in output) == (0, True)
-        assert "0 keys were written, 503 are the same" in run(node, "import", str(file))[1]
+        assert "0 keys were written, 503 already had the same value" in run(node, "import", str(file))[1]
         (lease,) = client.leases()
         answer = client.lease_time_to_live(lease, keys=True)
         assert (answer.granted_ttl_s, answer.keys) == (600, [b"leased"])
@@ -172,9 +174,9 @@ def test_text_comes_from_a_named_pipe_and_from_powershell(node: NodeProcess, tmp
     file = written(tmp_path / "cfg.jsonl", b'{"key":"a","value":"1"}\n')
     line = f"{sys.executable} -m coord import <(cat {file}) --endpoints={node.endpoint}"
     done = subprocess.run(["bash", "-c", line], capture_output=True, text=True, timeout=120, check=False)
-    assert done.stdout + done.stderr == "1 keys were written, 0 are the same\n"
+    assert done.stdout + done.stderr == "1 keys were written, 0 already had the same value\n"
     written(file, file.read_text().encode("utf-16"))
-    assert run(node, "import", str(file)) == (0, "0 keys were written, 1 are the same\n")
+    assert run(node, "import", str(file)) == (0, "0 keys were written, 1 already had the same value\n")
 
 
 def test_the_json_of_etcdctl_is_imported_from_a_pipe(node: NodeProcess) -> None:
@@ -187,7 +189,9 @@ def test_the_json_of_etcdctl_is_imported_from_a_pipe(node: NodeProcess) -> None:
         text = subprocess.run(get, capture_output=True, timeout=120, check=True).stdout
         command = [sys.executable, "-m", "coord", "import", "-", "--namespace=team/", f"--endpoints={node.endpoint}"]
         done = subprocess.run(command, input=text, capture_output=True, timeout=120, check=True)
-        assert done.stdout.startswith(b"3 keys were written, 0 are the same\n1 keys with a lease were left out")
+        assert done.stdout.startswith(
+            b"3 keys were written, 0 already had the same value\n1 keys with a lease were left out"
+        )
         assert {pair.key.removeprefix(b"team/"): pair.value for pair in client.range("team/", prefix=True)} == pairs
 
 

@@ -61,7 +61,9 @@ def move(etcd: Side, ours: Side) -> None:
             until(lambda: "app/old" not in ours.values(), TIMEOUT_S, "a change")
         finally:
             running.kill()
-        assert b"While coord has no authentication, any client can read the copies." in running.communicate()[1]
+        assert (
+            b"While coord has authentication disabled, any client can read the copied keys." in running.communicate()[1]
+        )
     root.put("app/last")
     root.call("auth/user/changepw", name="alice", password="second")
     status, output, error = run_here([*words, "--finish"], clean_environ(), b"")
@@ -156,7 +158,7 @@ def test_a_kill_before_any_write_leaves_no_key_or_all_and_then_no_lease_and_user
                 break
             assert status == -signal.SIGKILL
             status, _, error = run_here(words, clean_environ(), b"")
-            assert b"--finish has ended" in error if left == wholes[-1] else status == 0
+            assert b"was ended with --finish" in error if left == wholes[-1] else status == 0
             assert counts(ours) == wholes[-1]
             client.delete("", prefix=True)
             client.user_delete("alice")
@@ -193,7 +195,7 @@ def test_an_import_that_was_taken_over_cannot_commit_its_old_keys(tmp_path: Path
             words = importing(etcd, ours) if successor == "import" else ["mirror", etcd.endpoint, ours.endpoint]
             assert run_here([*words, "--finish"], clean_environ(), b"")[0] == 0
             late.send_signal(signal.SIGCONT)
-            assert b"another mirror writes these keys now" in late.communicate(timeout=TIMEOUT_S)[1]
+            assert b"another mirror has taken over these keys" in late.communicate(timeout=TIMEOUT_S)[1]
         assert ours.values() == etcd.values()
         assert ours.call("kv/range", key=text("many/000"))["kvs"][0]["version"] == "1"
 
@@ -263,7 +265,7 @@ def test_a_first_copy_restarts_if_the_source_compacts_its_revision(tmp_path: Pat
             etcd.delete("00/")
             etcd.compact()
             follower.send_signal(signal.SIGCONT)
-            wait_for_stderr(follower, b"has compacted the moment")
+            wait_for_stderr(follower, b"has compacted the revision that was being copied")
             wait_equal(etcd, ours)
         then = ours.call("kv/range", **interval("00/"), revision=ours.pairs()["01/00"]["create_revision"])
         assert "kvs" not in then, "nothing of the first try was ever there"
@@ -314,5 +316,5 @@ def test_only_the_queues_that_the_target_had_at_the_start_are_left_alone(tmp_pat
                 running.kill()
         etcd.put(f"copied/{2:016x}", "item")
         status, _, error = run_here(importing(etcd, ours, "--finish"), clean_environ(), b"")
-        assert (status, error.count(b"left alone"), b'queue "own"' in error) == (0, 1, True)
+        assert (status, error.count(b"is skipped"), b'queue "own"' in error) == (0, 1, True)
         assert ours.values() == queue("own", 1) | queue("copied", 1) | queue("copied", 2)

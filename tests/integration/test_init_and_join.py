@@ -81,13 +81,18 @@ class Host:
     def log(self) -> str:
         return (self.place / "log").read_text()
 
-    def wait_for(self, text: str) -> None:
+    def wait_for(self, *texts: str) -> None:
+        """Wait until the log has any of the texts."""
+
+        def is_logged() -> bool:
+            return any(text in self.log for text in texts)
+
         with suppress(AssertionError):
-            until(lambda: text in self.log or self.process.poll() is not None, WAIT_S)
-        assert text in self.log, self.log[-3000:]
+            until(lambda: is_logged() or self.process.poll() is not None, WAIT_S)
+        assert is_logged(), self.log[-3000:]
 
     def tokens(self) -> list[str]:
-        self.wait_for("Run one of these")
+        self.wait_for("Run one of these", "The commands below are for")  # the latter after a recovery
         until(lambda: "done" in (self.dir / "setup.json").read_text(), WAIT_S)
         return re.findall(r"^coord join (\w+)$", until((self.place / "out").read_text, WAIT_S), re.MULTILINE)
 
@@ -156,13 +161,13 @@ def test_three_hosts_join_lose_the_first_and_restore_a_backup(hosts: list[Host],
         client.put("kept", b"yes")
         assert (client.user_list().names, client.role_list().names) == (["root"], [])
     assert main(["join", tokens[0], *four.flags]) == 1
-    assert "used already" in capsys.readouterr().err
+    assert "already used" in capsys.readouterr().err
     assert [path.name for path in four.dir.iterdir()] == ["setup.json"]
     # A member that stalls for half a second counts as dead.
     until(lambda: two.run("invite", "--replace=n1") == 1, WAIT_S)
     err = capsys.readouterr().err
-    assert "n1 is running" in err
-    assert "if the others are a majority without it" in err
+    assert "cannot replace n1, because it is still running" in err
+    assert "provided that the other members form a majority without it" in err
     until(lambda: list(one.dir.glob("backups/*.snapshot")), WAIT_S)
     until(lambda: len(read_profile(one.profile).endpoints) == 3, WAIT_S)
 
@@ -194,7 +199,7 @@ def test_three_hosts_join_lose_the_first_and_restore_a_backup(hosts: list[Host],
     until(lambda: two.voters() == ["n1", "n2", "n3"], WAIT_S, each_s=0.3)
     with four.client() as client:
         assert client.get("kept").value == b"yes"
-    assert "used already" in two.redeem(unused)
+    assert "already used" in two.redeem(unused)
     until(lambda: three.run("upgrade", "check", f"--config-file={three.dir}/coord.toml") == 0, WAIT_S, each_s=0.5)
 
     # The same host comes back with a new disk.
@@ -245,12 +250,12 @@ def test_a_host_keeps_its_edits_takes_a_new_ca_and_founds_no_second_cluster(host
     shutil.rmtree(host.dir / "data")
     host.start("init")
     host.wait_for("node.arrival.waiting")
-    advice = host.log.partition("founds no other cluster")[2]
+    advice = host.log.partition("will not create a new cluster in place of the old one")[2]
     assert "stop their nodes" in advice
-    assert "set up already" not in advice
+    assert "is already set up" not in advice
     assert not (host.dir / "data/wal").exists()
     assert main(["init", f"--dir={host.dir}"]) == 1
-    assert "to restore or to join, stop it first" in capsys.readouterr().err
+    assert "stop it before you restore or join" in capsys.readouterr().err
 
 
 def test_a_stranger_gets_nothing_with_or_without_authentication(first: Host) -> None:
@@ -273,9 +278,9 @@ def test_one_of_many_hosts_gets_a_token_and_only_it_may_ask_again(first: Host) -
     claims = "abcdefgh"
     with ThreadPoolExecutor(len(claims)) as pool:
         answers = list(pool.map(first.redeem, [token] * len(claims), claims, [next(SOURCES) for _ in claims]))
-    (winner,) = [claim for claim, answer in zip(claims, answers, strict=True) if "used already" not in answer]
+    (winner,) = [claim for claim, answer in zip(claims, answers, strict=True) if "already used" not in answer]
     assert json.loads(first.redeem(token, winner))["ca_key"] == (first.dir / "ca.key").read_text()
-    assert "used already" in first.redeem(token, "late")
+    assert "already used" in first.redeem(token, "late")
 
 
 def test_invitations_at_once_get_different_names(first: Host, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -305,10 +310,10 @@ def test_a_key_in_the_ca_file_reaches_no_stranger_and_no_user(first: Host, tmp_p
 def test_an_expired_or_altered_token_gets_nothing(first: Host) -> None:
     old = first.invite(-1)
     assert "has expired" in first.redeem(old)
-    assert "never made" in first.redeem(evolve(old, expires_at=old.expires_at + 3600))
+    assert "not issued by this cluster" in first.redeem(evolve(old, expires_at=old.expires_at + 3600))
     token = first.invite()
     for change in ({"secret": bytes(16)}, {"name": "other"}, {"replaces": 1}, {"endpoints": ["127.0.0.1:1"]}):
-        assert "never made" in first.redeem(evolve(token, **change))
+        assert "not issued by this cluster" in first.redeem(evolve(token, **change))
     assert "PRIVATE KEY" in first.redeem(token)
     with first.client() as client:
         assert not [role for role in client.role_list().names if f":{old.expires_at}:" in role]
@@ -321,7 +326,7 @@ def test_wrong_tokens_are_limited_by_address(first: Host) -> None:
     token = first.invite()
     source = next(SOURCES)
     answers = [first.redeem(evolve(token, secret=b""), source=source) for _ in range(3 * JOIN_FAILURES_FREE)]
-    assert any("too many wrong" in answer for answer in answers)
+    assert any("too many invalid join tokens" in answer for answer in answers)
     assert "PRIVATE KEY" in first.redeem(token)
 
 
@@ -370,7 +375,9 @@ def test_a_server_with_another_ca_never_sees_the_token(
     with other_server(tmp_path, shown.replace("REAL", (first.dir / "ca.crt").read_text())) as (address, heard):
         token = evolve(first.invite(), endpoints=[address]).text()
         assert main(["join", token, *hosts[0].flags]) == 1
-    assert re.search("another CA|no certificate of the cluster's CA", capsys.readouterr().err)
+    assert re.search(
+        "has a different CA|cannot verify the certificate of .* against the cluster's CA", capsys.readouterr().err
+    )
     assert len(heard) == 1
     assert token not in heard[0]
 

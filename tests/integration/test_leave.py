@@ -120,15 +120,15 @@ def test_no_command_on_a_copy_acts_as_the_member(hosts: list[Host], capsys: Capt
         settings.write_text(settings.read_text().replace(str(original.dir), str(copy.dir)))
         for line in (start, "recover --yes --force", "recover --resume", "renumber --address=127.0.0.2"):
             assert main([*line.split(), f"--dir={copy.dir}"]) == 1
-            assert "this host is a copy of it" in capsys.readouterr().err
+            assert "this host is a clone of the member" in capsys.readouterr().err
         shutil.rmtree(copy.dir / "data/certificates")
         with (copy.dir / "data/lock").open("w") as lock:
             fcntl.flock(lock, fcntl.LOCK_EX)  # as while the copy's own node runs
             assert main([start, f"--dir={copy.dir}"]) == 1
-            assert "this host is a copy of it" in capsys.readouterr().err
+            assert "this host is a clone of the member" in capsys.readouterr().err
         (copy.dir / "members.json").unlink(missing_ok=True)
         assert leave(copy) == 0
-        assert "stays a member" in capsys.readouterr().err
+        assert "remains a member" in capsys.readouterr().err
         assert secrets_of(copy) == []
     assert one.voters() == two.voters() == ["n1", "n2"]
 

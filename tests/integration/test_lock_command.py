@@ -230,7 +230,7 @@ def test_the_command_is_killed_with_its_guardian(node: NodeProcess) -> None:
         os.kill(guardian, signal.SIGKILL)
         status, said = running.ended()
         assert status == 1
-        assert said.endswith('Error: the guardian of "sh" has gone, and so it was killed\n')
+        assert said.endswith('Error: killed "sh", because the coord process that supervised it has died\n')
         until(lambda: not is_there(process) and not is_there(daemon), WAIT_S, "the command is gone")
 
 
@@ -259,8 +259,8 @@ def test_without_waiting_the_error_names_the_holder(node: NodeProcess, client: B
         with Running(node, "taken", "--wait=0", *command("echo never")) as running:
             status, said = running.ended()
             assert status == 1
-            assert said.startswith("Error: lock 'taken' was not acquired within 0 s: taken/")
-            assert "has it, b'host 7'; its holder is " in said
+            assert said.startswith("Error: lock 'taken' was not acquired within 0 s: it is held under the key taken/")
+            assert " with the value b'host 7'; its holder is " in said
 
 
 @pytest.mark.nightly
@@ -449,9 +449,9 @@ def test_a_command_does_not_silently_replace_a_forgotten_argument(node: NodeProc
     template.write_text("new")
     script.write_text("old")
     words = ["render", str(template), "--once", "--", str(script)]
-    assert b"a template and a file" in run_here(words, clean_environ(COORD_ENDPOINTS=node.endpoint))[2]
+    assert b"a template and an output file" in run_here(words, clean_environ(COORD_ENDPOINTS=node.endpoint))[2]
     assert script.read_text() == "old"
     with Running(node, "forgotten", "--ttl=60", "--", "true", verb="elect") as running:
         running.line()
         running.process.terminate()
-        assert "is taken as an argument" in running.ended()[1]
+        assert "is treated as an argument" in running.ended()[1]

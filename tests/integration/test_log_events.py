@@ -59,7 +59,7 @@ def test_the_log_events_of_a_failed_election(cluster: ProcessCluster) -> None:
     wait_for_later = partial(cluster[deaf].wait_for_event, after_seq=lost["seq"])
     asked = wait_for_later("raft.election.started", pre=True, role="pre_candidate")
     assert set(asked["voters"]) == set(ids.values())
-    why = f"it hears the leader {ids[leader]}"
+    why = f"it hears the leader {ids[leader]}, so this voter sees no need for an election"
     cluster[other].wait_for_event("raft.vote.refused", pre=True, candidate=ids[deaf], reason=why)
     wait_for_later("raft.vote.received", pre=True, voter=ids[other], granted=False, reason=why)
     cluster.proxies.heal()
@@ -83,7 +83,10 @@ def test_the_log_events_of_a_won_election_and_of_a_lost_and_regained_peer(cluste
         cluster[name].wait_for_event("raft.leader.lost", leader=ids[dead])
     asked = [line for line in cluster[won].events("raft.election.started") if not line["pre"]][-1]
     # S10: either the dead leader's port refused connections, or the link to the other voter had just come up.
-    assert asked["reason"] in ("the leader's port refuses connections", "a quorum can be reached again")
+    assert asked["reason"] in (
+        "the leader's peer port refuses connections",
+        "no leader is known, and a quorum of voters is reachable again",
+    )
     granted = cluster[other].wait_for_event("raft.vote.granted", pre=False, candidate=ids[won], term=asked["term"])
     assert granted["last_index"] == asked["last_index"]
     cluster[won].wait_for_event("raft.vote.received", pre=False, voter=ids[other], granted=True)

@@ -69,7 +69,7 @@ def test_a_program_goes_on_after_a_recovery_and_after_the_loss_of_all(
         before = put(shop, "shop/later")
         assert main(["recover", f"--dir={one.dir}", "--yes"]) == 1
         err = capsys.readouterr().err
-        assert "still has a quorum: it runs on n1, second" in err
+        assert "still has a quorum: it is running on n1, second" in err
         assert "two clusters can grant the same lock" in err
         assert one.process.poll() is None
 
@@ -83,7 +83,7 @@ def test_a_program_goes_on_after_a_recovery_and_after_the_loss_of_all(
         assert shop.get("shop/later") is not None
         assert one.voters() == ["n1"]
         assert is_refused(one, two)
-        assert "used already" in one.redeem(parse_token(unused))
+        assert "already used" in one.redeem(parse_token(unused))
 
         two.start("join")
         two.wait_for("node.cluster.stopped")
@@ -147,7 +147,7 @@ def test_a_host_that_is_set_up_goes_back_to_a_backup(hosts: list[Host], capsys: 
     assert "still has a quorum" in capsys.readouterr().err
     one.close()
     assert main(["recover", "--yes", f"--dir={one.dir}"]) == 1
-    assert "has a quorum when this node runs: it runs on n3" in capsys.readouterr().err
+    assert "has a quorum as long as this node is running: it is running on n3" in capsys.readouterr().err
     three.close()
     shutil.rmtree(three.dir / "data")
     two.start("join")

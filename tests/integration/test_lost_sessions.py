@@ -113,7 +113,7 @@ def test_a_member_without_a_quorum_takes_a_report_and_checks_it(make_cluster: Ma
         report(client, 7, "unanswered", "x" * 5000, 1, 10, [b"a/7"] * 100)
         assert len(left.wait_for_event(LOST, cause="unanswered")["reason"]) <= 1000
         for cause, keys in (("bored", [b"a/7"]), ("paused", ["a/7"])):
-            with pytest.raises(InvalidArgument, match="of session_lost must be"):
+            with pytest.raises(InvalidArgument, match="in a session_lost request must be"):
                 report(client, 7, cause, "", 1, 10, keys)
 
 

@@ -125,8 +125,8 @@ def test_finishing_copies_leases_and_ends_the_mirror(two: Two) -> None:
         done = run(source, target, "--finish")
         assert running.wait(TIMEOUT_S) == 1, "only one mirror writes"
     assert done.returncode == 0, done.stderr
-    assert "Both sides have the same keys: 2," in done.stdout
-    assert "Leases that came along: 1." in done.stdout
+    assert "Both clusters have the same keys (2 in total)," in done.stdout
+    assert "Leases copied: 1." in done.stdout
     assert target.pairs()["leased"]["lease"] == lease
     assert target.call("lease/timetolive", ID=lease)["grantedTTL"] == "600"
     assert run(target, source, "--finish").returncode == 1, "the way back would replace keys"
@@ -201,7 +201,7 @@ def test_finishing_keeps_the_order_of_contenders_and_brings_no_released_lock_bac
         assert places == sorted(set(places))
     target.delete(keys[0])
     again = run(source, target, "--finish", "--replace")
-    assert (again.returncode, 'live in the target: "lock/a3". A lock' in again.stdout) == (0, True)
+    assert (again.returncode, 'are alive in the target: "lock/a3". A lock' in again.stdout) == (0, True)
     assert target.pairs() == {key: pairs[key] for key in keys[1:]}
 
 
@@ -211,15 +211,15 @@ def test_keys_of_others_are_not_touched(two: Two) -> None:
     target.put("a/foreign")
     refused = run(source, target)
     assert refused.returncode == 1
-    why = "are not from a mirror, or from one that --finish has ended"
-    assert f"the target's keys with the prefix '' {why}\n--replace makes them as" in refused.stderr
+    why = "already exist: no mirror wrote them, or the mirror was ended with --finish"
+    assert f"the target's keys with the prefix '' {why}\n--replace overwrites them with" in refused.stderr
     assert "first save a backup of the target" in refused.stderr
     assert "To keep them, use 'coord mirror' with --prefix or --dest-prefix" in refused.stderr
     assert target.values() == {"a/foreign": "x"}
     with mirror(source, target, "--dest-prefix=copy/"):
         until(lambda: "copy/a/1" in target.values(), TIMEOUT_S, "a copy beside them")
     refused = run(source, target, "--replace")
-    assert "another mirror writes the target's keys with the prefix 'copy/'" in refused.stderr
+    assert "another mirror already writes the target's keys with the prefix 'copy/'" in refused.stderr
     assert run(source, target, "--dest-prefix=copy/", "--finish").returncode == 0
 
 
@@ -233,7 +233,7 @@ def test_mirrors_that_would_form_a_loop_are_refused(two: Two) -> None:
         wait_equal(source, target)
     back = run(target, source, "--replace")
     assert "the source's keys with the prefix '' are themselves a mirror of the target" in back.stderr
-    assert "If it has ended for good: coord del" in back.stderr
+    assert "If it has stopped for good, run on the source: coord del" in back.stderr
     assert run(source, target, "--finish").returncode == 0
     with mirror(source, source, "--prefix=a/", "--dest-prefix=b/"):
         until(lambda: "b/1" in source.values(), TIMEOUT_S, "a copy within a cluster")

@@ -188,7 +188,7 @@ def test_a_lost_answer_doubles_nothing(two: Two, make: Make, monkeypatch: pytest
     finally:
         begin(make("next"))
         thread.join()
-    assert ended == ["another mirror writes these keys now, so this one has ended"]
+    assert ended == ["another mirror has taken over these keys, so this mirror has stopped"]
     versions = [{key: pair["version"] for key, pair in side.pairs().items()} for side in two]
     assert versions[0] == versions[1]
 
@@ -219,6 +219,6 @@ def test_grpc_does_all_that_the_gateway_does(two: Two, make: Make) -> None:
     assert [event["type"] for event in message["events"]] == ["DELETE"]
     with pytest.raises(MirrorError, match="requested lease not found"):
         mirror.source.call("lease/revoke", {"ID": "7"})
-    with pytest.raises(ResourceExhausted, match="more than 1 MiB"):
+    with pytest.raises(ResourceExhausted, match="larger than 1 MiB"):
         mirror.source.call("kv/range", interval(""), 1 << 20)
     assert "users" not in mirror.source.call("auth/user/list", {})

@@ -50,7 +50,10 @@ def test_each_side_has_its_own_tls_and_user_who_needs_few_permissions(tmp_path: 
         words = ["mirror", f"{dead},{source.endpoint}", target.endpoint, "--prefix=app/", *at(files["source"])]
         words += [f"--dest-cacert={files['target'].ca}"]
         status, _, error = run_here([*words, "--user=reader:secret"], clean_environ(), b"")
-        assert (status, error.splitlines()[0]) == (1, b"Error: the target refuses: etcdserver: user name is empty")
+        assert (status, error.splitlines()[0]) == (
+            1,
+            b"Error: the target refused the request: etcdserver: user name is empty",
+        )
         words += ["--user=reader:secret", "--dest-user=writer:secret"]
         root = coord.connect_sync(target.endpoint, tls=files["target"].tls, user="root", password="top")
         with root as client, subprocess.Popen([sys.executable, "-m", "coord", *words]) as running:
@@ -62,7 +65,7 @@ def test_each_side_has_its_own_tls_and_user_who_needs_few_permissions(tmp_path: 
                 running.kill()
             status, output, error = run_here([*words, "--finish"], clean_environ(), b"")
             assert status == 0, error
-            assert b"Both sides have the same keys: 2," in output
+            assert b"Both clusters have the same keys (2 in total)," in output
             assert [pair.key for pair in client.range("", prefix=True)] == [b"app/1", b"app/2"]
     finally:
         for node in nodes.values():

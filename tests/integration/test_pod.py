@@ -132,13 +132,13 @@ def test_only_teams_get_in_and_they_follow_the_values(site: Site) -> None:
 def test_the_problem_of_one_team_holds_up_no_other(site: Site) -> None:
     site.job({"gone": {}, "typo": {}}).finish()
     profiles = {
-        "empty": ("", "has no profile.toml of the user empty"),
-        "broken": ("[", "has no profile.toml of the user broken"),
-        "other": ('user = "shop"\npassword = "x"', "has no profile.toml of the user other"),
-        "number": ('user = "number"\npassword = 1', "has no profile.toml of the user number"),
-        "blank": ('user = "blank"\npassword = ""', "has no profile.toml of the user blank"),
-        "bare": ('user = "bare"\npassword = "x"', "apps/coord-bare has no namespace"),
-        "edited": ('user = "edited"\npassword = "x"\nnamespace = "old/"', "has the namespace old/"),
+        "empty": ("", "has no profile.toml for the user empty"),
+        "broken": ("[", "has no profile.toml for the user broken"),
+        "other": ('user = "shop"\npassword = "x"', "has no profile.toml for the user other"),
+        "number": ('user = "number"\npassword = 1', "has no profile.toml for the user number"),
+        "blank": ('user = "blank"\npassword = ""', "has no profile.toml for the user blank"),
+        "bare": ('user = "bare"\npassword = "x"', "apps/coord-bare still has no namespace"),
+        "edited": ('user = "edited"\npassword = "x"\nnamespace = "old/"', "still has the namespace old/"),
         "taken": ('endpoints = ["https://coord.b.svc:7379"]', "belongs to the release at coord.b.svc"),
     }
     teams = {**SHOP, "typo": {"roles": ["unknown"]}}
@@ -185,10 +185,10 @@ def test_a_member_keeps_the_former_ca_until_its_copy_goes(site: Site) -> None:
     write_ca(site.place / "active", former)
     write_ca(site.place, given)
     site.node.spawn()
-    assert "goes on with the former one" in site.node.wait_for_event("tls.secret.changed")["reason"]
+    assert "keeps using the previous one" in site.node.wait_for_event("tls.secret.changed")["reason"]
     with site.connect("shop") as shop:
         shop.put("a", b"1")
-    assert "goes on with the former one" in site.exec("endpoint status -w json")
+    assert "keeps using the previous one" in site.exec("endpoint status -w json")
     shutil.rmtree(site.place / "active")
     until(lambda: given["tls.crt"] in (site.node.directory / "root.toml").read_text(), START_TIMEOUT_S)
 
@@ -198,7 +198,7 @@ def test_a_member_keeps_the_former_ca_until_its_copy_goes(site: Site) -> None:
         return False
 
     until(has_new_certificate, START_TIMEOUT_S)
-    until(lambda: "former one" not in site.exec("endpoint status -w json"), START_TIMEOUT_S)
+    until(lambda: "previous one" not in site.exec("endpoint status -w json"), START_TIMEOUT_S)
     with site.connect("shop") as shop:
         assert shop.get("a").value == b"1"
 
@@ -221,8 +221,8 @@ def test_after_the_loss_of_all_data_one_value_restores_and_only_once(site: Site)
         assert shop.put("a", b"2") > revision
 
     why = site.lose_data()
-    assert "founds no cluster beside its own backups" in why
-    assert "To begin empty, first copy the backups out" in why
+    assert "will not create an empty cluster, because its volume has backups" in why
+    assert "To start with an empty cluster instead, first copy the backups out" in why
     assert not site.node.events("node.restore.started")
 
 
@@ -232,7 +232,10 @@ def test_a_pod_beyond_the_size_waits_and_a_removed_one_can_join_again(site: Site
     try:
         for _ in range(2):
             extra.spawn()
-            until(lambda: "only the chart's value size adds" in extra.log_path.read_text(), START_TIMEOUT_S)
+            until(
+                lambda: "members can only be added by raising the chart value 'size'" in extra.log_path.read_text(),
+                START_TIMEOUT_S,
+            )
             site.exec(f"member add coord-1 --peer-urls={extra.peer_url}")
             until(lambda: "true" not in site.exec("member list"), START_TIMEOUT_S, "it votes", each_s=0.3)
             site.exec("member remove coord-1")

@@ -41,7 +41,7 @@ def test_a_second_process_on_a_data_directory_is_refused(node: NodeProcess, tmp_
     other.mkdir()
     second = NodeProcess(other)
     (other / "data").symlink_to(node.data)
-    assert f"is in use by process {node.pid}: stop it, or choose another data directory" in refusal(second)
+    assert f"is in use by process {node.pid}: stop that process, or choose another data directory" in refusal(second)
     with coord.connect_sync(node.endpoint) as client:
         client.put("a", b"1")
     assert node.terminate() == 0
@@ -52,17 +52,17 @@ def test_a_data_directory_of_another_member_cluster_or_release_is_refused(node: 
     assert node.terminate() == 0
 
     node.name = "n2"
-    assert "set --name and the peer URLs as they were" in refusal(node)
+    assert "set --name and the peer URLs back to their previous values" in refusal(node)
     node.name = "n1"
-    assert "set --initial-cluster-token as it was" in refusal(node, "--initial-cluster-token=other")
+    assert "set --initial-cluster-token back to its previous value" in refusal(node, "--initial-cluster-token=other")
 
     identity = node.data / "identity"
     before = identity.read_bytes()
     payload = encode([9, NEWEST + 1, "0.99", "whatever that release has"])
     identity.write_bytes(crc32c(payload).to_bytes(4, "big") + payload)
-    assert "it needs coord 0.99 or later: start that on it" in refusal(node)
+    assert "it needs coord 0.99 or later: start such a release on this data directory" in refusal(node)
     identity.write_bytes(before[:-1])
-    assert "is damaged" in refusal(node)
+    assert "is corrupt" in refusal(node)
 
     identity.write_bytes(before)
     node.start()
@@ -72,7 +72,7 @@ def test_an_overridden_flag_and_a_missing_unit_are_reported_as_events_of_the_log
     node.start("--log-level=info", "--corrupt-check-time=86400")
     assert [event["means"] for event in node.events("config.unit.assumed")] == ["86.4s"]
     (event,) = node.events("config.flag.ignored")
-    assert event["reason"].startswith("--log-level has several values")
+    assert event["reason"].startswith("--log-level was given more than once with different values")
 
 
 def test_a_port_in_use_is_named(node: NodeProcess) -> None:

@@ -112,5 +112,5 @@ def test_a_node_that_is_started_meanwhile_waits_for_recover(node: NodeProcess) -
     node.kill()
     with open_member(RealDisk(), node.data):
         node.spawn()
-        assert "which runs 'coord recover'" in node.wait_for_event("node.directory.busy")["reason"]
+        assert "which is running 'coord recover'" in node.wait_for_event("node.directory.busy")["reason"]
     node.wait_ready()

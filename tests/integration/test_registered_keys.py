@@ -61,7 +61,7 @@ def test_the_key_of_the_ca_opens_no_port_until_a_certificate_is_registered(hosts
     assert f"coord cert register {ann.cert_file}" in capsys.readouterr().out
     for switch in ("disable", "enable"):
         assert host.run("auth", switch) == 0
-        with pytest.raises(ConnectionFailed, match=r"coord cert register FILE.*join anew"):
+        with pytest.raises(ConnectionFailed, match=r"coord cert register FILE.*join again"):
             put(host, forged)
         for url, path in ((host.url, "/v3/kv/range"), (host.url, "/ui/"), (metrics, "/metrics")):
             with pytest.raises(CommandError, match="unregistered key"):
@@ -79,7 +79,7 @@ def test_the_key_of_the_ca_opens_no_port_until_a_certificate_is_registered(hosts
     with coord.connect_sync(str(host.url), tls=ann, timeout=WAIT_S, profile="") as client:
         client.get("ann/a")
         assert host.run("cert", "unregister", ann.cert_file) == 0
-        host.wait_for("not registered any more")
+        host.wait_for("no longer registered")
     with pytest.raises(ConnectionFailed, match="unregistered key"):
         put(host, ann)
     assert host.run("member", "add", "n2", "--learner", f"--peer-urls=https://127.0.0.1:{hosts[1].peer_port}") == 0
@@ -110,10 +110,10 @@ def test_one_command_ends_the_unregistered_certificates_of_an_older_cluster(
     assert "upgrade finish" in capsys.readouterr().err
     until(lambda: one.run("upgrade", "finish") == 0, WAIT_S)
     said = capsys.readouterr()
-    assert "releases before coord 0.10 start on no member" in said.out
-    assert "'coord cert require' ends that" in said.err
+    assert "members can no longer run releases before coord 0.10" in said.out
+    assert "Run 'coord cert require' to prevent that" in said.err
     until(lambda: one.run("member", "remove", "n3") == 0, WAIT_S)
-    assert "'coord cert require' ends that" in capsys.readouterr().err
+    assert "Run 'coord cert require' to prevent that" in capsys.readouterr().err
 
     put(one, copy)  # as the operator's commands did before their host was upgraded
     put(two, ann)

@@ -59,7 +59,7 @@ def test_a_client_that_logs_in_once_outlasts_its_member_whose_files_and_tokens_e
     assert accepts(two, real)
     assert not any(accepts(two, tokens.sign(key, tokens.content_of(real))) for key in keys_in(one))
     assert main(["join", made_there.text(), *four.flags]) == 1
-    assert "has ended when its maker" in capsys.readouterr().err
+    assert "was revoked when the member that created it" in capsys.readouterr().err
 
     four.start("join", made_elsewhere.text())
     four.wait_for("one of 3 voters")
@@ -82,7 +82,7 @@ def test_a_join_whose_learner_was_removed_asks_for_a_new_token(hosts, step, monk
         [record] = set(client.user_list().names) - {"root"}
         assert client.user_get(record).names == [record]
         client.member_remove(*(member.id for member in client.member_list().members if member.is_learner))
-    assert "used already" in one.redeem(parse_token(token))
+    assert "already used" in one.redeem(parse_token(token))
     assert main(["join", token, *two.flags]) == 1
     assert "join with a new token" in capsys.readouterr().err
     two.start("join", one.invite().text())

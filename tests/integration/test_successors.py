@@ -29,7 +29,7 @@ def test_old_members_stop_until_an_operator_chooses_them(cluster: ProcessCluster
     n2.wait_for_event("node.directory.needs")
     n1.stop()
     recover = "recover", "--yes", f"--data-dir={n1.data}"
-    assert "the cluster still has a quorum: it runs on n2 and n3" in command(*recover).stderr
+    assert "the cluster still has a quorum: it is running on n2 and n3" in command(*recover).stderr
     n2.kill()
     n3.kill()
     assert command(*recover).returncode == 0
@@ -46,7 +46,10 @@ def test_old_members_stop_until_an_operator_chooses_them(cluster: ProcessCluster
                 in node.wait_for_event("node.cluster.stopped")["remedy"]
             )
         n3.stop()
-        assert "in place of this one: it runs on n1" in command("recover", "--yes", f"--data-dir={n3.data}").stderr
+        assert (
+            "has already replaced this one: it is running on n1"
+            in command("recover", "--yes", f"--data-dir={n3.data}").stderr
+        )
         n3.spawn()
         until(lambda: "n3 has stopped serving" in n3.http("/readyz")[1], 60, "n3 says why it is not ready")
         assert (n3.http("/readyz")[0], n3.http("/livez")[0]) == (503, 200)
@@ -57,7 +60,7 @@ def test_old_members_stop_until_an_operator_chooses_them(cluster: ProcessCluster
             "endpoint", "health", "--dial-timeout=1s", "--command-timeout=1s", f"--endpoints={n2.endpoint}"
         )
         assert f"was replaced by cluster {new:x}" in health.stderr
-        assert "/readyz says more" in health.stderr, "the reason is not cut off"
+        assert "see /readyz for details" in health.stderr, "the reason is not cut off"
 
         with client.watch("kept") as watch:
             resume = "recover", "--resume", f"--data-dir={n2.data}"

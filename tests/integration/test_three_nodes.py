@@ -67,7 +67,7 @@ def test_killed_followers_and_leaders_cost_no_acknowledged_write(cluster: Proces
 def fast_elections(node: NodeProcess) -> int:
     """Return how often a node, since its last start, has noticed that the leader's process was gone."""
     planned = node.events("raft.campaign.planned")
-    return sum(line["reason"] == "the leader's port refuses connections" for line in planned)
+    return sum(line["reason"] == "the leader's peer port refuses connections" for line in planned)
 
 
 @pytest.mark.nightly

@@ -166,7 +166,7 @@ def test_a_new_cluster_speaks_only_tls(make_cluster: MakeCluster, tmp_path: Path
     assert done.stdout.strip() == "k"
     refused = subprocess.run(coord_get, capture_output=True, text=True, timeout=60, check=False)
     assert "takes only TLS: use https://" in refused.stderr
-    assert "is a node running there" not in refused.stderr
+    assert "is a node running at that address" not in refused.stderr
 
 
 def test_clients_of_etcd_speak_tls_too(node: NodeProcess, files: Files) -> None:
@@ -200,7 +200,7 @@ def test_each_wrong_certificate_is_named_with_its_remedy(node: NodeProcess, file
 
     def why_not(tls: coord.Tls | None) -> str:
         # The text would name the timeout if the client had waited for it.
-        with pytest.raises(ConnectionFailed, match=r"^no endpoint reached: ") as caught:
+        with pytest.raises(ConnectionFailed, match=r"^no endpoint could be reached: ") as caught:
             coord.connect_sync(f"https://{node.endpoint}", timeout=30, tls=tls).get("k")
         return str(caught.value)
 
@@ -211,7 +211,11 @@ def test_each_wrong_certificate_is_named_with_its_remedy(node: NodeProcess, file
     assert "does not know the CA" in why_not(
         coord.Tls(ca_file=ca, cert_file=str(stranger[0]), key_file=str(stranger[1]))
     )
-    until(lambda: any("for 'alice.example'" in line.get("reason", "") for line in node.log()), 30, "the node names it")
+    until(
+        lambda: any("host names 'alice.example'" in line.get("reason", "") for line in node.log()),
+        30,
+        "the node names it",
+    )
     assert "does not belong to the certificate" in why_not(
         coord.Tls(ca_file=ca, cert_file=str(certificate), key_file=str(stranger[1]))
     )
@@ -237,10 +241,10 @@ def test_a_client_that_was_refused_at_first_goes_on_with_new_files(node: NodePro
         async with coord.connect(node.endpoint, tls=tls, timeout=30):
             pytest.fail("the client took a certificate of another CA")
 
-    with pytest.raises(ConnectionFailed, match=r"^no endpoint reached: .*trusted here"):
+    with pytest.raises(ConnectionFailed, match=r"^no endpoint could be reached: .*trusted here"):
         trio.run(connect)
     with coord.connect_sync(node.endpoint, tls=tls, timeout=30) as client:
-        with pytest.raises(ConnectionFailed, match=r"^no endpoint reached: "):
+        with pytest.raises(ConnectionFailed, match=r"^no endpoint could be reached: "):
             client.get("k")
         trusted.write_bytes(files.ca.read_bytes())
         until(lambda: client.counters.connections, 30, "the client has read the new file")
@@ -290,7 +294,7 @@ def test_a_revoked_member_is_cut_off(make_cluster: MakeCluster, files: Files) ->
     revoked.write_bytes(files.revoking(files.directory / "n3.crt"))
     until(lambda: cluster["n3"].http("/readyz")[0] == 503, 60, "n3 is alone")
     assert cluster.leader(besides="n3")
-    reason = "the certificate of the other side was revoked (it is of "
+    reason = "the certificate of the other side was revoked (subject "
     until(lambda: any(line.get("reason", "").startswith(reason) for line in cluster["n1"].log()), 60, "n1 says why")
 
 
@@ -303,7 +307,9 @@ def test_new_files_are_used_without_a_restart_and_wrong_ones_change_nothing(node
         assert "n1.key: this key does not belong to the certificate in" in event["reason"]
         coord.connect_sync(node.endpoint, tls=files.tls).put("k", b"2")
         until(lambda: is_wrong(node) == "1", 15, "a metric shows it")
-        assert any("certificates for clients are not used" in error for error in open_before.status().errors)
+        assert any(
+            "certificate files for clients could not be loaded" in error for error in open_before.status().errors
+        )
         files.issuer = trustme.CA()
         files.issuer.cert_pem.write_to_path(files.ca)
         files.issue("n1", "127.0.0.1")
@@ -323,7 +329,10 @@ def test_a_new_certificate_that_has_expired_is_not_used(node: NodeProcess, files
     files.issue("n1", "127.0.0.1", ends=datetime.now(UTC) - timedelta(days=1))
     # S54: a thread reads the new files. Until it has, the old certificate would pass whatever the node decides.
     until(
-        lambda: any("n1.crt: it is not valid now" in event["reason"] for event in node.events("tls.files.refused")),
+        lambda: any(
+            "n1.crt: the certificate has expired, is not valid yet" in event["reason"]
+            for event in node.events("tls.files.refused")
+        ),
         15,
         "the node refuses the new certificate",
     )
@@ -405,7 +414,7 @@ def test_a_revoked_certificate_ends_open_connections_and_resumes_no_session(node
         bob.put("k", b"2")
         revoked.write_bytes(files.revoking(Path(hers.cert_file)))
         node.wait_for_event("client.connection.dropped", timeout_s=60, reason=REVOKED)
-        with pytest.raises(ConnectionFailed, match="was revoked: get another one"):
+        with pytest.raises(ConnectionFailed, match="was revoked: get a new one"):
             alice.put("k", b"3")
         with pytest.raises(ssl.SSLError, match="REVOKED"):
             resume(session)
@@ -456,7 +465,8 @@ def test_the_expiry_of_a_programs_certificate_is_announced(node: NodeProcess, fi
     with coord.connect_sync(node.endpoint, tls=hers) as alice:
         alice.put("k", b"1")
         assert node.wait_for_event("client.certificate.ending")["days"] == 6
-        assert "the certificate of a program expires in 6 days: 'coord explain' names it" in alice.status().errors
+        warning = "the certificate of a program that connects to this node expires in 6 days"
+        assert f"{warning}: run 'coord explain' to see which one" in alice.status().errors
 
 
 @pytest.mark.nightly
@@ -501,7 +511,9 @@ def test_the_certificate_of_one_member_does_not_pass_for_another(make_cluster: M
     certificate, key = files.issue("other", "other.example")
     n3.spawn(f"--peer-cert-file={certificate}", f"--peer-key-file={key}", f"--peer-trusted-ca-file={files.ca}")
     found = cluster[cluster.leader(besides="n3")].wait_for_event("peer.hello.refused", code="other-name")
-    assert "its certificate is for other.example, and member n3 is reached at 127.0.0.1" in found["reason"]
+    assert (
+        "the peer's certificate is for other.example, but the peer URLs of member n3 use 127.0.0.1" in found["reason"]
+    )
 
 
 def greet(node: NodeProcess, files: Files, pair: tuple[Path, Path], purpose: Purpose) -> Welcome | Refusal:
@@ -526,7 +538,7 @@ def test_the_certificate_of_a_client_does_not_pass_for_a_new_member(node: NodePr
     for purpose in (Purpose.MESSAGES, Purpose.SNAPSHOT, Purpose.PROBE):
         answer = greet(node, files, files.issue("alice", "alice@example.org", common_name="alice"), purpose)
         assert isinstance(answer, Refusal)
-        assert "its certificate is for nobody, and member n7 is reached at n7.example" in answer.text
+        assert "the peer's certificate is for no host, but the peer URLs of member n7 use n7.example" in answer.text
     assert isinstance(greet(node, files, files.issue("n7", "n7.example"), Purpose.MESSAGES), Welcome)
 
 
@@ -536,9 +548,13 @@ def test_the_certificate_of_a_client_does_not_pass_for_a_new_member(node: NodePr
     [
         (
             "--peer-cert-allowed-cn=Member,other",
-            "no certificate with the common name 'alice': see --peer-cert-allowed-cn",
+            "no certificate with the common name 'alice', because it accepts only the names listed in "
+            "--peer-cert-allowed-cn",
         ),
-        ("--peer-cert-allowed-hostname=members.example", "for n7.example: see --peer-cert-allowed-hostname"),
+        (
+            "--peer-cert-allowed-hostname=members.example",
+            "for n7.example, because it accepts only the hosts listed in --peer-cert-allowed-hostname",
+        ),
     ],
 )
 def test_only_allowed_names_pass_for_members(node: NodeProcess, files: Files, flag: str, reason: str) -> None:

@@ -69,9 +69,12 @@ def outage(shop: Shop) -> None:
         member.node.kill()
     ends_at = time.monotonic() + OUTAGE_S
     for host in shop.hosts:
-        starts = host.web.log.count(" start from ")
+        starts = host.web.log.count(" were loaded from the cache file ")
         os.kill(int(re.findall(r"Listening at: \S+ \((\d+)\)", host.web.log)[-1]), signal.SIGHUP)
-        shop.wait_until(lambda host=host, starts=starts: host.web.log.count(" start from ") >= starts + 2, "a reload")
+        shop.wait_until(
+            lambda host=host, starts=starts: host.web.log.count(" were loaded from the cache file ") >= starts + 2,
+            "a reload",
+        )
     shop.hosts[0].worker.stop()
     shop.hosts[0].worker.start()
     while time.monotonic() < ends_at:

@@ -177,7 +177,7 @@ def they_outlast_a_missing_and_a_broken_profile(host: Host) -> None:
     with without_restart_of_services(host):
         host.run("mv /etc/coord/{dns,render}.toml .; sleep 3")
         host.run("for name in dns render; do head -c 200 $name.toml > /etc/coord/$name.toml; done")
-        host.until("journalctl -u coord-dns | grep 'keeps its last good profile'")
+        host.until("journalctl -u coord-dns | grep 'keeps using the last valid version'")
         host.run("mv {dns,render}.toml /etc/coord")
         host.until("cmp /etc/coord/dns.toml /run/coord-dns/profile")
     host.run("systemctl stop coord-dns")
@@ -350,7 +350,7 @@ def one_host_and_then_all_get_new_addresses(hosts: list[Host]) -> None:
     assert "the cluster has its new address" in hosts[0].run("coord renumber")
     check_cluster(hosts)
     hosts[:] = first, *others = [host.moved() for host in hosts]
-    assert "waits for a quorum" in first.run(f"coord renumber --address {first.address}")
+    assert "is waiting for a quorum" in first.run(f"coord renumber --address {first.address}")
     for host in others:
         host.run(f"coord renumber --address {host.address} --member {first.address}")
     first.until(f"coord member list | grep -c -F {' '.join(f'-e {host.address}:7379' for host in hosts)} | grep 3")

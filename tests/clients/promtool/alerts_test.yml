@@ -13,7 +13,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, instance: n1}
             exp_annotations:
-              summary: "n1 does not answer."
+              summary: "n1 is down or unreachable."
               description: "Start the node. Replace its member only if its data is lost for good. One more failure may cost the quorum."
   - input_series:
       - {series: 'coord_server_has_leader{instance="n1"}', values: 0x40}
@@ -26,7 +26,7 @@ tests:
           - exp_labels: {severity: critical, instance: n1}
             exp_annotations:
               summary: "n1 has no leader."
-              description: "Too few members run, or reach each other. /readyz says whom this one misses."
+              description: "Too few members are running or can reach each other. This node's /readyz lists the members that it cannot reach."
   - input_series:
       - {series: 'coord_server_leader_changes_seen_total{instance="n1"}', values: 0+1x40}
       - {series: 'coord_server_leader_changes_seen_total{instance="n2"}', values: 2x40}
@@ -49,7 +49,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, instance: n1, remote: b}
             exp_annotations:
-              summary: "n1 does not reach member b."
+              summary: "n1 cannot reach member b."
               description: "That member, or the network to it, is down."
   - input_series:
       - {series: 'coord_raft_follower_lag_entries{instance="n1",remote="b"}', values: 20000x40}
@@ -62,7 +62,7 @@ tests:
           - exp_labels: {severity: warning, instance: n1, remote: b}
             exp_annotations:
               summary: "Member b is far behind the leader."
-              description: "Its disk or its network is too slow for the writes."
+              description: "That member's disk or network is too slow to keep up with the writes."
   - input_series:
       - {series: 'coord_network_peer_round_trip_time_seconds_bucket{instance="n1",To="b",le="0.2048"}', values: 0x40}
       - {series: 'coord_network_peer_round_trip_time_seconds_bucket{instance="n1",To="b",le="+Inf"}', values: 0+60x40}
@@ -100,7 +100,7 @@ tests:
           - exp_labels: {severity: critical, instance: n1, alarm: CORRUPT}
             exp_annotations:
               summary: "n1 refuses writes, because members have different data."
-              description: "/readyz says which members differ, and what to do. If it names all, first find out which is right."
+              description: "/readyz says which members differ, and what to do. If it lists all members, first find out which is right."
   - input_series:
       - {series: 'coord_mvcc_db_total_size_in_use_in_bytes{instance="n1"}', values: 90x40}
       - {series: 'coord_server_quota_backend_bytes{instance="n1"}', values: 100x40}
@@ -127,8 +127,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, instance: n1}
             exp_annotations:
-              summary: "n1 syncs its log slowly."
-              description: "Every write waits for this disk. Give the node a faster one, or one of its own."
+              summary: "n1 is slow to sync its write-ahead log to disk."
+              description: "Every write waits for this disk. Give the node a faster disk, or a dedicated one."
   - input_series:
       - {series: 'coord_disk_backend_commit_duration_seconds_bucket{instance="n1",le="1.024"}', values: 0x40}
       - {series: 'coord_disk_backend_commit_duration_seconds_bucket{instance="n1",le="+Inf"}', values: 0+60x40}
@@ -141,7 +141,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, instance: n1}
             exp_annotations:
-              summary: "n1 commits its store slowly."
+              summary: "n1 is slow to commit its store to disk."
               description: "Give the node a faster disk."
   - input_series:
       - {series: 'coord_server_proposals_failed_total{instance="n1"}', values: 0+600x40}
@@ -154,7 +154,7 @@ tests:
           - exp_labels: {severity: warning, instance: n1}
             exp_annotations:
               summary: "Writes at n1 are refused or time out."
-              description: "Clients write more than the disks take, or the leader changes often."
+              description: "Clients are writing faster than the disks can handle, or the leader changes often."
   - input_series:
       - {series: 'grpc_server_handled_total{instance="n1",grpc_type="unary",grpc_code="Unavailable"}', values: 0+10x40}
       - {series: 'grpc_server_handled_total{instance="n1",grpc_type="unary",grpc_code="OK"}', values: 0+90x40}
@@ -168,8 +168,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, instance: n1}
             exp_annotations:
-              summary: "More than 5 % of the calls of etcd's API fail at n1."
-              description: "The labels grpc_method and grpc_code of grpc_server_handled_total say which, and why."
+              summary: "More than 5 % of etcd API calls are failing on n1."
+              description: "The labels grpc_method and grpc_code of grpc_server_handled_total show which calls fail, and why."
   - input_series:
       - {series: 'coord_mvcc_slow_watcher_total{instance="n1"}', values: 2x40}
       - {series: 'coord_mvcc_slow_watcher_total{instance="n2"}', values: 0x20 2x3 0x20}
@@ -180,8 +180,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, instance: n1}
             exp_annotations:
-              summary: "Watches at n1 lag."
-              description: "A client does not read its watch. After a compaction it loses that watch."
+              summary: "Watches on n1 are falling behind."
+              description: "A client is not reading its watch events. The watch will be canceled once the revisions that it needs are compacted."
   - input_series:
       - {series: 'coord_backup_missed{instance="n1"}', values: 1x40}
       - {series: 'coord_backup_missed{instance="n2"}', values: 0x40}
@@ -204,8 +204,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, instance: n1}
             exp_annotations:
-              summary: "n1 finds that a cluster and its successor both serve."
-              description: "Both grant locks. 'coord endpoint status' names them. Run 'systemctl stop coord' on all hosts of one."
+              summary: "n1 reports a split brain: a cluster and its restored or recovered replacement are both serving."
+              description: "Both clusters are granting locks. 'coord endpoint status' identifies them. Run 'systemctl stop coord' on all hosts of one of the two."
   - input_series:
       - {series: 'coord_archive_failing{instance="n1"}', values: 1x40}
       - {series: 'coord_archive_failing{instance="n2"}', values: 0x40}
@@ -217,7 +217,7 @@ tests:
           - exp_labels: {severity: warning, instance: n1}
             exp_annotations:
               summary: "n1 cannot write its archive."
-              description: "The node's log has the reason. A restore cannot reach the writes since then."
+              description: "The node's log has the reason. Writes made since the failure began cannot be restored from this archive."
   - input_series:
       - {series: 'coord_server_directory_unusable{instance="n1",setting="backup-dir"}', values: 1x40}
       - {series: 'coord_server_directory_unusable{instance="n2",setting="backup-dir"}', values: 0x40}
@@ -228,8 +228,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, instance: n1, setting: backup-dir}
             exp_annotations:
-              summary: "The backup-dir of n1 cannot be written, or will be lost."
-              description: "'coord endpoint status' has the reason and the remedy."
+              summary: "The backup-dir of n1 is not writable, or is in a place where its files will be lost."
+              description: "'coord endpoint status' shows the reason and how to fix it."
   - input_series:
       - {series: 'coord_server_ca_changed{instance="n1"}', values: 1x40}
       - {series: 'coord_server_ca_changed{instance="n2"}', values: 0x40}
@@ -240,8 +240,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, instance: n1}
             exp_annotations:
-              summary: "The Secret with the CA of n1 has changed, and programs rely on the former CA."
-              description: "Upgrade the release before the former CA expires. 'coord endpoint status' has all steps."
+              summary: "The Secret with the CA of n1 has changed, but client programs still rely on the previous CA."
+              description: "Upgrade the Helm release before the previous CA expires. 'coord endpoint status' lists all steps."
   - input_series:
       - {series: 'coord_archive_missing_entries_total{instance="n1"}', values: 0x10 7x30}
       - {series: 'coord_archive_missing_entries_total{instance="n2"}', values: 0x40}
@@ -253,7 +253,7 @@ tests:
           - exp_labels: {severity: warning, instance: n1}
             exp_annotations:
               summary: "n1 could not archive a part of its log."
-              description: "Repair the disk of the archive, and make a new backup."
+              description: "The archive has a gap. Fix the disk that holds the archive, and make a new backup."
   - input_series:
       - {series: 'coord_server_certificate_ends_at_seconds{instance="n1",used_for="clients"}', values: 86400x40}
       - {series: 'coord_server_certificate_ends_at_seconds{instance="n2",used_for="clients"}', values: 8640000x40}
@@ -267,14 +267,14 @@ tests:
           - exp_labels: {severity: warning, instance: n1, used_for: programs}
             exp_annotations:
               summary: "The certificate of a client of n1 expires within two months."
-              description: "Give the program a new one. 'coord explain' names it."
+              description: "Give the client program a new certificate. 'coord explain' shows which client it is."
       - alertname: CoordCertificateExpires
         eval_time: 24m
         exp_alerts:
           - exp_labels: {severity: warning, instance: n1, used_for: clients}
             exp_annotations:
               summary: "A certificate of n1 expires within two weeks."
-              description: "Replace its files. The node reads them without a restart."
+              description: "Replace the certificate's files. The node reloads them without a restart."
   - input_series:
       - {series: 'process_open_fds{instance="n1"}', values: 90x40}
       - {series: 'process_max_fds{instance="n1"}', values: 100x40}
@@ -289,7 +289,7 @@ tests:
           - exp_labels: {severity: warning, instance: n1}
             exp_annotations:
               summary: "n1 uses more than 80 % of its file descriptors."
-              description: "Raise the limit, or connect fewer clients."
+              description: "Raise the limit on open files, or connect fewer clients."
   - input_series:
       - {series: 'coord_user_limit{job="a",instance="n1",limit="leases"}', values: 1000x40}
       - {series: 'coord_user_limit_use{job="a",instance="n1",limit="leases"}', values: 800x40}
@@ -303,7 +303,7 @@ tests:
           - exp_labels: {severity: warning, job: a, limit: leases}
             exp_annotations:
               summary: "A user uses 80 % or more of its limit of leases."
-              description: "'coord user limit' names it. Check its programs for a loop or a leak, or raise the limit."
+              description: "'coord user limit' shows which user. Check its programs for a loop or a leak, or raise the limit."
   - input_series:
       - {series: 'coord_mvcc_history_cut{job="a",instance="n1",user="shop"}', values: 1x40}
       - {series: 'coord_mvcc_history_cut{job="b",instance="n4"}', values: 1x40}
@@ -314,11 +314,11 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: a, user: shop}
             exp_annotations:
-              summary: "The writes of shop cut the history of all keys short."
+              summary: "Writes by shop are filling the store, so the history of all keys was compacted early."
               description: "Run 'coord user limit shop --write-bytes 16Ki', or set a lower rate."
           - exp_labels: {severity: warning, job: b}
             exp_annotations:
-              summary: "The writes of clients cut the history of all keys short."
+              summary: "Writes by clients are filling the store, so the history of all keys was compacted early."
               description: "'coord du' shows what fills the store. Write less, or raise the quota."
   - input_series:
       - {series: 'coord_jobs_overdue{job="a",instance="n1"}', values: 1x40}
@@ -331,8 +331,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: a}
             exp_annotations:
-              summary: "A periodic job has not begun in time."
-              description: "'coord runs' names it. Its callers do not run, or its last run hangs."
+              summary: "A periodic job has not started on time."
+              description: "'coord runs' shows which job. Either the programs that start it are not running, or its last run is hanging."
   - input_series:
       - {series: 'coord_jobs_failing{job="a",instance="n1"}', values: 1x40}
       - {series: 'coord_jobs_failing{job="a",instance="n2"}', values: 1x40}
@@ -345,7 +345,7 @@ tests:
           - exp_labels: {severity: warning, job: a}
             exp_annotations:
               summary: "The last run of a job failed, or was lost."
-              description: "'coord runs' names the job, the error and the client."
+              description: "'coord runs' shows the job, the error and the client."
   - input_series:
       - {series: 'coord_queue_oldest_item_age_seconds{job="a",instance="n1"}', values: 901x40}
       - {series: 'coord_queue_oldest_item_age_seconds{job="a",instance="n2"}', values: 901x40}
@@ -357,8 +357,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: a}
             exp_annotations:
-              summary: "An item has waited for a worker for more than 15 minutes."
-              description: "'coord queues' names the queue. Start its workers, or add some."
+              summary: "A queue item has been waiting for a worker for more than 15 minutes."
+              description: "'coord queues' shows which queue. Start its workers, or add more."
   - input_series:
       - {series: 'coord_queue_items{job="a",instance="n1",state="set_aside"}', values: 1x40}
       - {series: 'coord_queue_items{job="a",instance="n2",state="set_aside"}', values: 1x40}
@@ -371,8 +371,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: a}
             exp_annotations:
-              summary: "A queue has set items aside."
-              description: "'coord queues' names it. 'coord queue set-aside' shows the errors, and 'coord queue put-back' tries again."
+              summary: "A queue has set aside items that could not be processed."
+              description: "'coord queues' shows which queue. 'coord queue set-aside' shows the errors, and 'coord queue put-back' retries the items."
   - input_series:
       - {series: 'coord_quota_used{instance="n1",unit="bytes"}', values: 80x40}
       - {series: 'coord_quota_limit{instance="n1",unit="bytes"}', values: 100x40}
@@ -387,5 +387,5 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, unit: bytes}
             exp_annotations:
-              summary: "A prefix uses 80 % or more of the bytes of its quota."
-              description: "'coord quota list' names it. Delete unneeded keys there, or raise its quota."
+              summary: "A key prefix uses 80 % or more of its quota of bytes."
+              description: "'coord quota list' shows the prefix. Delete unneeded keys under it, or raise its quota."

@@ -70,7 +70,7 @@ def removed_team() -> None:
     release.upgrade("--set teams.shop.namespace=other/,teams.shop.prefix=shop/")
     assert release.secret("shop", "coord-shop") != secret
     _roll_back("1")
-    assert "Warning: the rollback goes on" in release.logs_of_jobs()
+    assert "Warning: the rollback continues despite this error" in release.logs_of_jobs()
     assert release.secret("shop", "coord-shop") == secret
     release.upgrade("--set teams.old.enabled=false")
 

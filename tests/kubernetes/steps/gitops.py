@@ -43,7 +43,7 @@ def rendered() -> None:
     release.stop_program()
     sh(f"{KUBECTL} delete secret coord-ca coord-ca.active; kubectl -n shop delete secret coord-shop")
     _apply(_render(_TEAM))
-    until(lambda: "with the CA of the cluster is gone" in release.logs_of_jobs(), "a Job misses the CA")
+    until(lambda: "with the cluster's CA is missing" in release.logs_of_jobs(), "a Job misses the CA")
     assert "not found" in refused(f"{KUBECTL} get secret coord-ca")
 
 

@@ -81,7 +81,7 @@ def _check_bucket() -> None:
     assert "'--expect-every=24h'" in str(_objects(f"{value},bucket.expectEvery=24h")["CronJob"])
     for wrong in ("daily", "0h"):
         assert "such as 24h" in refused(f"{_RENDER} {value},bucket.expectEvery={wrong}")
-    assert "another name" in refused(f"{_RENDER} {value},teams.bucket-backup.namespace=a/")
+    assert "rename the team" in refused(f"{_RENDER} {value},teams.bucket-backup.namespace=a/")
 
 
 def _check_dependency() -> None:
