@@ -224,9 +224,11 @@ def test_what_is_kept_of_forgotten_marks_is_bounded():
 
 
 def test_a_damaged_bound_is_not_guessed():
-    with pytest.raises(ValueError, match="holds no periods: if another program owns it, choose another name"):
+    advice = "in a valid format: if another program owns the key, choose another name"
+    with pytest.raises(ValueError, match=f"does not contain the job's periods {advice}"):
         forgotten.spans_in([SimpleNamespace(key=b"k", value=b"[1]")])
-    with pytest.raises(ValueError, match=r"holds no record of runs: .* delete it only if the job may repeat a run"):
+    advice = "in a valid format: .* delete the key only if it is acceptable for the job to repeat a run"
+    with pytest.raises(ValueError, match=f"does not contain the job's record of runs {advice}"):
         records.decode([SimpleNamespace(key=b"k", value=b"[1]")])
 
 

@@ -186,7 +186,7 @@ async def test_an_hourly_job_goes_on_in_another_zone(job):
 @with_a_job
 async def test_a_changed_schedule_begins_at_its_next_firing(job):
     await job.call("1 3:00", THREE)
-    assert "has run for 2027-03-01T03:00:00Z" in await job.call("1 12:00", "0 5 * * *")
+    assert "has already run instead for 2027-03-01T03:00:00Z" in await job.call("1 12:00", "0 5 * * *")
     assert [await job.is_overdue(when) for when in ("2 5:59", "2 6:01")] == [False, True]
     await job.call("2 5:05", "0 5 * * *")
     assert "first run under the new one is for 2027-03-02T13:00:00Z" in await job.call("2 12:01", "1h")
@@ -389,7 +389,7 @@ async def test_damaged_schedules_are_not_guessed(job):
     (good,) = json.loads((await job.client.get("job/once/schedules")).value)
     for wrong in ({"zone": "?", "zone_rule": "?"}, {"schedule": 1}, {"since_s": -1}, {"next_s": 1e30}):
         await job.client.put("job/once/schedules", json.dumps([good | wrong]).encode())
-        with pytest.raises(ValueError, match="holds no schedules: if another program owns it"):
+        with pytest.raises(ValueError, match=r"not contain the job's schedules .*: if another program owns the key"):
             await job.call("2 3:00", THREE)
 
 
