@@ -199,7 +199,7 @@ def _check_operation(operation: Any, ops_left: int, levels_left: int, version: i
     elif (check := _OPERATION_CHECKS.get(op)) is not None:
         check(operation[1])
     else:
-        raise Unimplemented(f"coord: this release does not support the operation code {op} in a txn")
+        raise Unimplemented(f"coord: this release knows no operation {op} in a txn")
 
 
 _COMPARE: Final = (Field("target", UINT), Field("result", UINT), Field("key", BYTES), Field("operand", INT))
