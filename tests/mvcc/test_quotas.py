@@ -238,12 +238,12 @@ def test_a_revert_and_a_copied_value_count():
 @pytest.mark.parametrize(
     ("arguments", "words"),
     [
-        ([b"", 1, 0], "a quota needs a prefix"),
+        ([b"", 1, 0], "a quota needs a non-empty prefix"),
         ([b"p" * (QUOTA_PREFIX_BYTES_MAX + 1), 1, 0], "at most 128 bytes"),
-        ([b"s/", 0, QUOTA_LIMIT_MAX + 1], "a limit of a quota is at most"),
+        ([b"s/", 0, QUOTA_LIMIT_MAX + 1], "a quota's limit must be at most"),
         ([b"s/", -1, 0], "bytes"),
         ([b"t/", 0, 0], "the prefix t/ has no quota"),
-        ([b"t/", 1, 0], "there can be 1 quotas"),
+        ([b"t/", 1, 0], "there can be at most 1 quotas"),
     ],
 )
 def test_a_bad_limit_or_prefix_changes_nothing(arguments, words, monkeypatch):

@@ -288,7 +288,7 @@ def test_invalid_requests_get_the_reason() -> None:
             (Method.LEASE_TIME_TO_LIVE, [1.5], "float"),
             (Method.WATCH_CREATE, [b"a", b"", 0, -1], "negative"),
             (Method.WATCH_CREATE, [b"a", b"", 0, 0, 1], "no_put"),
-            (Method.STATUS, [1], "knows no item 1 of status"),
+            (Method.STATUS, [1], "status has more than the 0 items"),
             (Method.HASH_KV, [10], "future revision"),
         ):
             with pytest.raises(ApiError, match=text):

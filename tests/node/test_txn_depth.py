@@ -108,7 +108,7 @@ def test_a_txn_of_maximum_depth_passes_the_client_and_the_server_protocol() -> N
             assert isinstance(response, TxnResponse)
             (response,) = response.responses
         assert response.responses[0].header.revision == 2
-        with pytest.raises(ValueError, match="at most 129 deep"):
+        with pytest.raises(ValueError, match="at most 129 levels deep"):
             coord.op.txn(orelse=[operation])
 
     with_little_stack(scenario)
@@ -121,7 +121,7 @@ def test_a_node_serves_a_txn_of_maximum_depth_and_refuses_a_deeper_one() -> None
         for _ in range(TXN_DEPTH_MAX - 1):
             result = result[1][1][2]
         assert result == [True, [[1, 2, None]]]
-        with pytest.raises(ApiError, match="nest deeper than 129 levels") as caught:
+        with pytest.raises(ApiError, match="nested at most 129 levels deep") as caught:
             await client.write(Op.TXN, deep(TXN_DEPTH_MAX + 1, PUT))
         assert caught.value.code is Code.INVALID_ARGUMENT
         assert await client.get(b"k") == b"v"

@@ -189,7 +189,9 @@ def test_each_user_may_see_its_own_clients_and_root_all() -> None:
         ann = await user(node, "ann")
         assert await ann.request(Method.CLIENT_LIST, ["ann"]) == [False, []]
         for arguments in ([], ["root"]):
-            assert "a look at others needs the role root" in await refused(ann, Method.CLIENT_LIST, *arguments)
+            assert "viewing other users, or roles that this user does not have, needs the role root" in await refused(
+                ann, Method.CLIENT_LIST, *arguments
+            )
 
     play(scenario, host())
 
@@ -328,7 +330,7 @@ def test_thousands_of_unknown_users_cost_few_hashes_and_leave_no_queue_behind(ch
         began = trio.current_time()
         outcome = await log_in_at_once(node, "10.0.0.7", [(f"user {number}", "x") for number in range(2_000)])
         assert WRONG_PER_S < len(checked) <= WRONG_PER_S * (trio.current_time() - began + 2)
-        assert outcome[-1] == "coord: too many passwords from this address wait to be checked: try again"
+        assert outcome[-1] == "coord: too many logins from this address are waiting for their password check: try again"
         await user(node, "ann")
 
     play(scenario, host())
@@ -372,7 +374,7 @@ def test_an_unknown_user_leaves_no_long_name_in_the_memory() -> None:
 def test_a_password_that_is_too_long_gets_its_reason() -> None:
     async def scenario(machine: SimHost, node: Node) -> None:
         outcome = await refused(SimClient(node), Method.PASSWORD_HASH, "x" * 73)
-        assert outcome == "coord: a password has at most 72 bytes, not 73"
+        assert outcome == "coord: a password must be at most 72 bytes long, but this one has 73"
 
     play(scenario, host())
 
@@ -382,7 +384,7 @@ def test_auth_enable_is_refused_while_the_peer_port_is_exposed_without_tls(addre
     """The member advertises a loopback address. Its listen address counts too."""
 
     async def scenario(machine: SimHost, node: Node) -> None:
-        outcome = "root user does not exist" if address == "127.0.0.1" else "members speak without TLS"
+        outcome = "root user does not exist" if address == "127.0.0.1" else "members communicate without TLS"
         with pytest.raises(FailedPrecondition, match=outcome):
             await SimClient(node).write(Op.AUTH_ENABLE, [])
 
@@ -407,7 +409,7 @@ def test_all_members_authorize_alike_and_forward_the_user() -> None:
     async def scenario(cluster: ClusterRig) -> None:
         await until(lambda: all(node.machine.version > 1 for node in cluster.nodes.values()))
         leader = await cluster.leader()
-        with pytest.raises(FailedPrecondition, match="members speak without TLS"):
+        with pytest.raises(FailedPrecondition, match="members communicate without TLS"):
             await cluster.client(leader).write(Op.AUTH_ENABLE, [])
         root = cluster.client(leader)
         await secure(root)
@@ -420,7 +422,9 @@ def test_all_members_authorize_alike_and_forward_the_user() -> None:
             await ann.put(b"secret", b"x")
         await cluster.agree()
         assert len({node.machine.auth.copy() for node in cluster.nodes.values()}) == 1
-        with pytest.raises(FailedPrecondition, match="would let everybody in: only if you accept that, take a backup"):
+        with pytest.raises(
+            FailedPrecondition, match="would give every client full access: only if you accept that, take a backup"
+        ):
             await root.request(Method.CLUSTER_VERSION, [1])
 
     play_on_cluster(scenario, options=NEW)
@@ -655,8 +659,8 @@ def test_the_audit_says_how_each_order_has_ended() -> None:
             ("move_leader", denial),
             ("member_add", "done"),
             ("snapshot", "done"),
-            ("member_remove", "unknown: its client has left, and it may still happen"),
-            ("snapshot", "its client has not fetched it to the end"),
+            ("member_remove", "unknown: the client disconnected, and the change may still take effect"),
+            ("snapshot", "the client did not download the whole backup"),
         ]
         assert node.outbox.on_reply is None
 
@@ -676,7 +680,7 @@ def test_the_audit_says_what_was_granted() -> None:
         assert lines[-3:] == [
             ("role_revoke", ["app", "app/ … app0"], None),
             ("lease_grant", [], "lease 00000000000000ab for 60 s"),
-            ("user_password", ["ann"], "a new password, and the old one stays"),
+            ("user_password", ["ann"], "set a new password, and kept the old one valid"),
         ]
 
     play(scenario, audited())
@@ -732,7 +736,7 @@ def test_a_permission_without_keys_is_refused(keys: tuple[bytes, ...]) -> None:
     async def scenario(machine: SimHost, node: Node) -> None:
         client = SimClient(node)
         await client.write(Op.ROLE_ADD, ["app"])
-        with pytest.raises(ApiError, match="the range has no keys"):
+        with pytest.raises(ApiError, match="the key range is empty"):
             await client.write(Op.ROLE_GRANT, ["app", 0, *keys])
         await client.write(Op.ROLE_GRANT, ["app", 0, b"", b"\0"])
 

@@ -124,7 +124,9 @@ def test_one_vote_per_term_is_granted_after_it_is_durable() -> None:
 
     rig.step(VoteRequest(2, 1, 2, 1, 1), VoteRequest(3, 1, 2, 1, 1))
 
-    assert [(reply.to, reply.refusal) for reply in rig.take(VoteReply)] == [(3, "it voted for 2 in this term")]
+    assert [(reply.to, reply.refusal) for reply in rig.take(VoteReply)] == [
+        (3, "the voter already voted for 2 in this term")
+    ]
     assert rig.durable == [VoteReply(1, 2, 2, False)]
     assert rig.raft.state_to_save() == HardState(2, 2, 0)
 
@@ -169,7 +171,9 @@ def test_a_voter_that_hears_a_leader_refuses_candidates_and_keeps_its_term() -> 
     rig.step(VoteRequest(3, 1, 2, 5, 1, is_pre=True), VoteRequest(3, 1, 9, 5, 1))
 
     assert rig.term == 1
-    assert {reply.refusal for reply in rig.take(VoteReply)} == {"it hears the leader 2"}
+    assert {reply.refusal for reply in rig.take(VoteReply)} == {
+        "it hears the leader 2, so this voter sees no need for an election"
+    }
 
     rig.tick(9)
     rig.step(VoteRequest(3, 1, 2, 5, 1, is_pre=True))
@@ -192,7 +196,7 @@ def test_a_leader_refuses_pre_votes() -> None:
     rig.step(VoteRequest(3, 1, 9, 9, 9, is_pre=True), VoteRequest(3, 1, 9, 9, 9))
 
     assert rig.role is Role.LEADER
-    assert {reply.refusal for reply in rig.take(VoteReply)} == {"it leads"}
+    assert {reply.refusal for reply in rig.take(VoteReply)} == {"the voter is itself the leader"}
 
 
 def test_a_leader_without_a_quorum_steps_down() -> None:
@@ -244,7 +248,7 @@ def test_a_pre_vote_refusal_with_a_higher_term_raises_the_term() -> None:
     rig = Rig.make(terms=[1])
     rig.tick(10)
 
-    rig.step(VoteReply(2, 1, 6, True, "its term is higher: 6"))
+    rig.step(VoteReply(2, 1, 6, True, "the voter is already in the higher term 6"))
 
     assert (rig.role, rig.term) == (Role.FOLLOWER, 6)
 
@@ -254,7 +258,9 @@ def test_a_pre_vote_of_a_lower_term_gets_the_current_term() -> None:
 
     rig.step(VoteRequest(2, 1, 3, 9, 2, is_pre=True))
 
-    assert [(reply.term, reply.refusal) for reply in rig.take(VoteReply)] == [(6, "its term is higher: 6")]
+    assert [(reply.term, reply.refusal) for reply in rig.take(VoteReply)] == [
+        (6, "the voter is already in the higher term 6")
+    ]
 
 
 def test_blank_members_neither_vote_nor_campaign() -> None:
@@ -323,7 +329,7 @@ def test_a_restarted_member_keeps_its_vote() -> None:
     rig.step(VoteRequest(2, 1, 2, 9, 1))
     rig.sync()
 
-    assert [reply.refusal for reply in rig.take(VoteReply)] == ["it voted for 3 in this term"]
+    assert [reply.refusal for reply in rig.take(VoteReply)] == ["the voter already voted for 3 in this term"]
 
 
 def test_a_stopping_member_votes_but_does_not_campaign() -> None:

@@ -68,7 +68,7 @@ def test_a_candidate_waits_only_for_voters_that_granted_its_pre_vote(event: str)
     stand(rig)
 
     if event == "refusal":
-        rig.step(VoteReply(2, 1, 2, False, "it voted for 2 in this term"))
+        rig.step(VoteReply(2, 1, 2, False, "the voter already voted for 2 in this term"))
     else:
         rig.raft.link_broken(2, False)
 
@@ -91,7 +91,9 @@ def test_a_voter_helps_to_no_later_term_until_its_vote_is_durable() -> None:
     rig.raft.campaign("test")
     rig.step(VoteRequest(3, 1, 3, 1, 1, is_pre=True))
     assert rig.role is Role.FOLLOWER
-    assert [one.refusal for one in rig.take(VoteReply)] == ["its vote of this term is not on its disk yet"]
+    assert [one.refusal for one in rig.take(VoteReply)] == [
+        "the voter is still writing its vote for the current term to disk"
+    ]
 
     rig.sync()
     rig.tick(TIMEOUT - 1)
@@ -106,7 +108,10 @@ def test_a_vote_in_a_durable_term_is_synced_too_and_refuses_only_pre_votes_for_l
 
     rig.raft.persisted(1, 1, HardState(1, 2))  # a completion that comes late
     rig.step(VoteRequest(3, 1, 3, 1, 1, is_pre=True), VoteRequest(2, 1, 2, 1, 1, is_pre=True))
-    assert [one.refusal for one in rig.take(VoteReply)] == ["its vote of this term is not on its disk yet", ""]
+    assert [one.refusal for one in rig.take(VoteReply)] == [
+        "the voter is still writing its vote for the current term to disk",
+        "",
+    ]
 
     rig.sync()
     rig.raft.persisted(1, 1, HardState(1, 3))
@@ -159,7 +164,7 @@ def test_a_fast_election_waits_until_the_term_is_durable() -> None:
 
 def test_a_term_that_is_not_durable_refuses_no_pre_vote_and_stops_the_timer() -> None:
     rig = Rig.make(terms=[1])
-    rig.step(VoteReply(2, 1, 5, True, "its term is higher: 5"))
+    rig.step(VoteReply(2, 1, 5, True, "the voter is already in the higher term 5"))
 
     rig.tick(10 * TIMEOUT)
     rig.step(VoteRequest(3, 1, 6, 1, 1, is_pre=True))

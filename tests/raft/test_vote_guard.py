@@ -34,7 +34,7 @@ def test_a_guarded_voter_refuses_a_log_that_lacks_a_committed_entry() -> None:
     rig.raft.on_evidence(3, RollbackEvidence((1, 5), (1, 6)))
     rig.raft.report_unreachable(3)
     refusal = ask(rig, 2, last_index=4, last_term=1)
-    assert refusal == "that log lacks entry 5 of term 1, which is committed"
+    assert refusal == "the candidate's log is missing entry 5 of term 1, which is committed"
     for _ in range(3 * OPTIONS.election_ticks):
         rig.raft.tick()
     assert ask(rig, 2, last_index=4, last_term=1) == refusal, "time does not change that"
@@ -55,7 +55,7 @@ def test_a_guarded_voter_does_not_vote_in_a_term_that_had_a_leader() -> None:
     rig.raft.report_unreachable(3)
     rig.take(VoteReply)
     rig.step(VoteRequest(2, 1, 4, 9, 1, False, False))
-    assert [reply.refusal for reply in rig.take(VoteReply)] == ["it voted for 1 in this term"]
+    assert [reply.refusal for reply in rig.take(VoteReply)] == ["the voter already voted for 1 in this term"]
     assert ask(rig, 2, last_index=9, last_term=1, term=5) == VOTE_GRANTED
 
 
@@ -71,7 +71,10 @@ def test_a_guarded_voter_prefers_the_longest_log_of_a_reachable_voter() -> None:
     """The member with the longest log may not know what is committed. But a dead member must not block an election."""
     rig = Rig.make(terms=(1, 1))
     rig.raft.on_evidence(3, RollbackEvidence((0, 0), (1, 6)))
-    assert ask(rig, 2, last_index=4, last_term=1) == "a voter in reach has a longer log: it ends with entry 6 of term 1"
+    assert (
+        ask(rig, 2, last_index=4, last_term=1)
+        == "a reachable voter has a more up-to-date log than the candidate: it ends with entry 6 of term 1"
+    )
     rig.raft.report_unreachable(3)
     assert ask(rig, 2, last_index=4, last_term=1) == VOTE_GRANTED
 

@@ -22,7 +22,7 @@ def test_the_newest_backup_of_any_cluster_is_named(tmp_path: Path) -> None:
     backup(tmp_path, "n1", cluster=1, revision=9)
     newest = backup(tmp_path, "n1", cluster=0xFF, revision=10**15)
     backup(tmp_path, "n1", cluster=2**64 - 1, revision=10)
-    assert f"beside its own backup {newest}." in why_not_found(tmp_path)
+    assert f"while its own backup {newest} exists." in why_not_found(tmp_path)
 
 
 def test_a_name_that_is_no_part_of_a_file_name_goes_by_the_id(tmp_path: Path) -> None:

@@ -181,7 +181,7 @@ def test_unknown_methods_and_items_are_refused_by_name(client: Client) -> None:
     )
     code, text, _ = client.reply()[3]
     assert code == "Unimplemented"
-    assert "item 8 of put" in text
+    assert "put has more than the 7 items" in text
 
 
 def test_text_message_is_closed_with_its_code(client: Client) -> None:

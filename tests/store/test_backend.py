@@ -112,19 +112,19 @@ def test_removed_records_are_gone_at_once_and_for_good(medium: Medium, flushed_f
 def test_positions_only_grow(store: Store) -> None:
     store.append(5, 1, b"")
     for position in ((5, 1), (5, 0), (4, 9)):
-        with pytest.raises(ValueError, match="does not come after"):
+        with pytest.raises(ValueError, match="is out of order: it must come after"):
             store.append(*position, b"")
 
 
 @pytest.mark.parametrize("key", [b"", b"k" * 512])
 def test_a_row_that_no_store_could_keep_is_refused_at_once(store: Store, key: bytes) -> None:
-    with pytest.raises(ValueError, match="key has 1 to 511 bytes"):
+    with pytest.raises(ValueError, match="key of a store row must be 1 to 511 bytes"):
         store.put_row(Table.META, key, b"")
 
 
 def test_a_missing_record_is_damage(store: Store) -> None:
     fill(store)
-    with pytest.raises(DamageError, match=r"lacks record 99\.0"):
+    with pytest.raises(DamageError, match=r"is missing record 99\.0"):
         store.read(99, 0)
 
 
@@ -155,7 +155,7 @@ def test_a_batched_read_finds_records_wherever_they_are_stored(medium: Medium, m
     assert len(asked) == 3
     assert store.read_many([]) == []
     assert store.sizes([*wanted, (30, 0)]) == [len(b"record %d" % revision) for revision, _ in (*wanted, (30, 0))]
-    with pytest.raises(DamageError, match=r"lacks record 99\.0"):
+    with pytest.raises(DamageError, match=r"is missing record 99\.0"):
         store.read_many([(60, 0), (3, 0), (99, 0)])
 
 
@@ -169,7 +169,7 @@ def test_the_ends_of_records_are_joined_wherever_they_are_stored(store: Store) -
     flush(store)
     fill(store, 20, 5)
     assert [joined(19, 10, 12), joined(11, 12, 20), joined(24)] == [b"<19<< 12", b"<11<< 20", b"<24"]
-    with pytest.raises(DamageError, match=r"lacks record 9\.0"):
+    with pytest.raises(DamageError, match=r"is missing record 9\.0"):
         joined(10, 9)
 
 
@@ -209,7 +209,7 @@ def test_an_index_without_effects_is_flushed_too(store: Store) -> None:
 
 def test_an_index_never_goes_back(store: Store) -> None:
     store.seal(7, 2)
-    with pytest.raises(ValueError, match="sealed at index 6, but 7"):
+    with pytest.raises(ValueError, match="up to log index 6, because it is already at index 7"):
         store.seal(6, 2)
 
 
@@ -219,11 +219,11 @@ def test_only_one_flush_job_is_pending_and_it_completes_once(store: Store) -> No
     job = store.flush_job(1)
     assert job is not None
     assert store.flush_job(1) is None
-    with pytest.raises(ValueError, match="not done"):
+    with pytest.raises(ValueError, match="has not finished"):
         store.flushed(job)
     job.run()
     store.flushed(job)
-    with pytest.raises(ValueError, match="not the pending flush job"):
+    with pytest.raises(ValueError, match="not the store's pending flush job"):
         store.flushed(job)
 
 

@@ -179,14 +179,14 @@ def test_a_truncated_file_is_refused_instead_of_killing_the_process(open_lmdb: O
     open_lmdb().close()
     path = directory / "data.mdb"
     os.truncate(path, path.stat().st_size // 2)
-    with pytest.raises(DamageError, match=r"is cut off after \d+ bytes: its last commit refers to page"):
+    with pytest.raises(DamageError, match=r"is truncated after \d+ bytes: its last commit refers to page"):
         open_lmdb()
 
 
 def test_a_file_that_is_no_store_is_refused(open_lmdb: Open, directory: Path) -> None:
     directory.mkdir()
     (directory / "data.mdb").write_bytes(b"not a store at all" * 1_000)
-    with pytest.raises(DamageError, match="damaged"):
+    with pytest.raises(DamageError, match="corrupt"):
         open_lmdb()
 
 
@@ -196,7 +196,7 @@ def test_a_store_that_lost_its_format_is_refused(open_lmdb: Open) -> None:
     engine = store.engine
     with engine._env.begin(write=True, db=engine._databases[OWN]) as txn:
         assert txn.delete(FORMAT_KEY)
-    with pytest.raises(DamageError, match="has no store format"):
+    with pytest.raises(DamageError, match="is missing the record of its store format"):
         open_lmdb()
 
 
@@ -215,7 +215,7 @@ def test_a_newer_format_is_left_alone(open_lmdb: Open) -> None:
     engine = open_lmdb().engine
     with engine._env.begin(write=True, db=engine._databases[OWN]) as txn:
         txn.put(FORMAT_KEY, seal_value(FORMAT_KEY, (2).to_bytes(4, "big")))
-    with pytest.raises(DataDirError, match=r"store format 2, but this release only knows 1: upgrade"):
+    with pytest.raises(DataDirError, match=r"store format 2, but this release supports only formats up to 1: upgrade"):
         open_lmdb()
 
 
@@ -227,7 +227,7 @@ def test_a_record_above_what_is_applied_is_damage(open_lmdb: Open) -> None:
     store.seal(2, 1)
     job = store.flush_job(2)
     assert job is not None
-    with pytest.raises(DamageError, match="already has a key"):
+    with pytest.raises(DamageError, match="a greater key already exists"):
         job.run()
     assert open_lmdb().applied_index == 1
 

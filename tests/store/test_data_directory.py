@@ -103,7 +103,8 @@ def test_a_second_process_learns_which_one_holds_the_directory(tmp_path: Path) -
         assert child.stdout is not None
         assert child.stdout.readline() == "held\n"
         with pytest.raises(
-            DataDirError, match=rf"in use by process {child.pid}: stop it.* if this is to be another node"
+            DataDirError,
+            match=rf"in use by process {child.pid}: stop that process.* if you meant to start a separate node",
         ):
             open_data_directory(RealDisk(), path, member=7, token="t", random64=numbers())
     finally:
@@ -118,7 +119,7 @@ def test_a_second_process_learns_which_one_holds_the_directory(tmp_path: Path) -
 def test_another_clusters_directory_is_refused_and_left_as_it_was() -> None:
     disk = simulated()
     start(disk).close()
-    with pytest.raises(DataDirError, match="cluster with another token: set --initial-cluster-token"):
+    with pytest.raises(DataDirError, match="cluster with a different cluster token: set --initial-cluster-token"):
         start(disk, token="other")
     opened = start(disk)
     assert opened.identity.boot == 2
@@ -141,7 +142,9 @@ def test_a_directory_names_the_release_that_it_needs_once_the_upgrade_is_finishe
     assert stored(disk)[:4] == [3, 2, "0.2", 7]
     opened.close()
     before = stored(disk)
-    with pytest.raises(DataDirError, match=r"needs coord 0\.2 or later: start that on it, or go back with"):
+    with pytest.raises(
+        DataDirError, match=r"needs coord 0\.2 or later: start such a release .*, or, to downgrade, first run"
+    ):
         open_data_directory(disk, ROOT, member=7, token="coord", random64=numbers(), knows=1)
     assert stored(disk) == before, "nothing was written"
     opened = start(disk)
@@ -151,7 +154,7 @@ def test_a_directory_names_the_release_that_it_needs_once_the_upgrade_is_finishe
 
 
 def test_skipping_a_release_is_refused_and_names_the_one_between() -> None:
-    assert "start coord 0.2 on it first" in why_unreadable(1, "0.1", oldest=2, newest=3)
+    assert "first start coord 0.2 on this data directory" in why_unreadable(1, "0.1", oldest=2, newest=3)
     assert not why_unreadable(2, "0.2", oldest=2, newest=3)
     assert "needs coord 0.9 or later" in why_unreadable(9, "0.9")
 
@@ -177,7 +180,7 @@ def test_the_join_mode_is_decided_once() -> None:
     assert opened.identity.join_mode is JoinMode.UNDECIDED
     opened.decide(JoinMode.JOINED)
     opened.decide(JoinMode.JOINED)
-    with pytest.raises(ValueError, match="JOINED, not BOOTSTRAPPED"):
+    with pytest.raises(ValueError, match="JOINED, and cannot change to BOOTSTRAPPED"):
         opened.decide(JoinMode.BOOTSTRAPPED)
     opened.close()
     assert start(disk).identity.join_mode is JoinMode.JOINED
@@ -189,7 +192,7 @@ def test_an_assigned_id_stays_whatever_the_flags_give() -> None:
     assert opened.identity.member == 0
     opened.adopt(9)
     opened.adopt(9)
-    with pytest.raises(ValueError, match="this is member 9, not a"):
+    with pytest.raises(ValueError, match="member id a, because this node is already member 9"):
         opened.adopt(10)
     for member in (0, 9, 7):
         opened.close()
@@ -234,7 +237,7 @@ def test_a_member_with_an_unused_log_may_start_with_other_flags() -> None:
     bound = open_data_directory(disk, ROOT, member=9, token="coord", random64=numbers(), log=LOG)
     assert (bound.identity.member, bound.identity.join_mode) == (8, JoinMode.BOOTSTRAPPED)
     bound.close()
-    with pytest.raises(DataDirError, match="cluster with another token"):
+    with pytest.raises(DataDirError, match="cluster with a different cluster token"):
         start_with(disk, 8, "other")
 
 
@@ -317,14 +320,14 @@ def test_a_corrupted_peers_file_is_damage() -> None:
     opened.save()
     opened.close()
     disk.corrupt(ROOT / "peers", 5, b"\xff")
-    with pytest.raises(DamageError, match=r"peers is damaged: remove this member.* have a leader.* aside and keep it"):
+    with pytest.raises(DamageError, match=r"peers is corrupt: remove this member.* have a leader.* aside and keep it"):
         start(disk)
 
 
 def test_data_without_an_identity_are_refused(tmp_path: Path) -> None:
     """If the member made a new identity, no other member would know the owner of the old data."""
     (tmp_path / "wal").mkdir()
-    with pytest.raises(DamageError, match=r"holds wal but no identity file.* put identity back.* directory aside"):
+    with pytest.raises(DamageError, match=r"contains wal but no identity file.* put identity back.* directory aside"):
         open_data_directory(RealDisk(), tmp_path, member=7, token="t", random64=numbers())
 
 

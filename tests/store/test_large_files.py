@@ -64,7 +64,7 @@ def test_each_chunk_is_synced_before_the_next(file: RealFile, monkeypatch: pytes
 @pytest.mark.parametrize("copy", [endless, write_all])
 def test_an_abandoned_copy_stops(file: RealFile, copy: Callable[[int], None]) -> None:
     before = threading.active_count()
-    with pytest.raises(DiskFullError, match="take it again"):
+    with pytest.raises(DiskFullError, match="take the snapshot again"):
         copy_gradually(copy, file, iter([True, False]).__next__)
     assert threading.active_count() == before
 

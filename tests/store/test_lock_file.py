@@ -126,7 +126,7 @@ def test_a_store_that_release_0_6_has_open_is_refused(open_lmdb: Open, directory
     open_lmdb().close()
     with open_as_0_6(directory) as other:
         assert other.stdout.readline() == b"open\n"
-        with pytest.raises(DataDirError, match=r"is open in another process.* if this is to be another node"):
+        with pytest.raises(DataDirError, match=r"is open in another process.* if you meant to start a separate node"):
             open_lmdb()
     open_lmdb()
 

@@ -75,5 +75,5 @@ def test_changed_bytes_are_damage() -> None:
     opened.remember_history(PAST)
     opened.close()
     disk.corrupt(ROOT / "past", 5, b"\xff")
-    with pytest.raises(DamageError, match="past is damaged: remove this member"):
+    with pytest.raises(DamageError, match="past is corrupt: remove this member"):
         start(disk)

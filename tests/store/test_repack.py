@@ -269,7 +269,7 @@ def test_half_an_entry_never_reaches_the_copy(open_lmdb: Open) -> None:
     wanted = contents(store)
     rest = copying(store)
     store.engine.commit([Segment({2 << 32: b"half"}, index=2, term=1, is_spill=True)])
-    with pytest.raises(DiskFullError, match="half written"):
+    with pytest.raises(DiskFullError, match="a very large log entry is being written"):
         list(rest)
     assert contents(open_lmdb()) == wanted
 

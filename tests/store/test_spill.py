@@ -116,7 +116,7 @@ def test_neither_a_snapshot_nor_a_restart_finds_half_an_entry(entry: bytes, tmp_
     with closing(store):
         steps = spills(store, machine, entry)
         next(steps), next(steps)
-        with pytest.raises(DiskFullError, match="half written"), store.engine.view():
+        with pytest.raises(DiskFullError, match="a very large log entry is being written"), store.engine.view():
             pass
     assert not copies_in(tmp_path)
     store, machine = opened(tmp_path)

@@ -154,7 +154,7 @@ def test_a_snapshot_ends_soon_when_the_node_does(open_lmdb: Open) -> None:
         store.end_jobs()
 
     store.new_pause = lambda: pause
-    with pytest.raises(DiskFullError, match="the node ends"):
+    with pytest.raises(DiskFullError, match="the node is shutting down"):
         store.snapshot_job(store.directory / "snapshots").run()
     assert pauses == 1
     assert list((store.directory / "snapshots").iterdir()) == []

@@ -64,7 +64,7 @@ def test_a_flipped_bit_before_the_last_segment(log: Rig, segment: int) -> None:
 
 def test_a_flipped_bit_in_the_last_segment_before_a_valid_batch(log: Rig) -> None:
     flip(log, -1, 520)
-    refuses(log, match="a valid one follows")
+    refuses(log, match="a valid batch follows")
 
 
 def test_a_flipped_bit_in_the_last_batch_looks_like_a_torn_write(log: Rig) -> None:
@@ -82,12 +82,12 @@ def test_an_invalid_header(log: Rig, segment: int) -> None:
     refuses(log, match="checksum")
     flip(log, segment, 20)
     log.disk.corrupt(log.segments()[segment], 0, bytes(512))
-    refuses(log, match="not a segment header")
+    refuses(log, match="expected a segment header")
 
 
 def test_a_missing_segment(log: Rig) -> None:
     log.disk.remove(log.segments()[1])
-    text = refuses(log, match="missing")
+    text = refuses(log, match="the file is missing")
     assert "0000000000000002.wal" in text
 
 
@@ -95,7 +95,7 @@ def test_a_header_that_disagrees_with_its_name(log: Rig) -> None:
     first = log.segments()[0]
     last = log.segments()[-1]
     log.disk.rename(first, last.with_name("0000000000000009.wal"))
-    refuses(log, match="the file name to segment 9")
+    refuses(log, match="the file name says 9")
 
 
 def test_a_file_of_the_wrong_size(log: Rig) -> None:
@@ -129,7 +129,7 @@ def test_a_batch_out_of_order(rig: Rig) -> None:
     path = rig.segments()[0]
     first = rig.disk.durable_bytes(path)[512:1024]
     rig.disk.corrupt(path, 1024, first)
-    refuses(rig, match="batch 1 stands where batch 2 belongs")
+    refuses(rig, match="expected batch 2, but found batch 1")
 
 
 def test_entries_that_are_not_contiguous_are_damage(rig: Rig) -> None:
@@ -137,14 +137,14 @@ def test_entries_that_are_not_contiguous_are_damage(rig: Rig) -> None:
     rig.append(10)
     rig.wal._shape.last_index = 5
     rig.wal.plan([(6, 1, b"")], HardState(1, 0, 0)).run()
-    refuses(rig, match="does not follow")
+    refuses(rig, match="does not continue the log")
 
 
 def test_a_header_with_the_wrong_last_entry(rig: Rig) -> None:
     rig.append(3000)
     rig.wal._shape.last_index = 5
     rig.wal.plan([(6, 1, bytes(1000))], HardState(1, 0, 0)).run()
-    refuses(rig, match="but it ends at 1 of term 1")
+    refuses(rig, match="but the earlier segments end at entry 1 of term 1")
 
 
 def test_foreign_files_are_left_alone(log: Rig) -> None:

@@ -23,7 +23,7 @@ def test_after_a_failed_sync_the_log_never_syncs_again(rig: Rig, style: SyncFail
     job = rig.wal.plan([(1, 1, b"x")], HardState(1, 0, 0))
     with pytest.raises(DiskError, match="Input/output error"):
         job.run()
-    with pytest.raises(DiskError, match="failed before: restart the node"):
+    with pytest.raises(DiskError, match="after an earlier disk error: restart the node"):
         job.run()
     with pytest.raises(DiskError):
         rig.wal.plan([(2, 1, b"x")], HardState(1, 0, 0)).run()

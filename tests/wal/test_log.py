@@ -95,7 +95,7 @@ def test_released_entries_are_not_replaced(rig: Rig) -> None:
     for _ in range(4):
         rig.append(1400)
     assert rig.release(2)
-    with pytest.raises(ValueError, match="does not follow"):
+    with pytest.raises(ValueError, match="does not continue the log"):
         rig.wal.plan([(2, 2, b"")], HardState(2, 0, 0))
 
 
@@ -125,7 +125,7 @@ def test_a_large_write_is_split_and_its_parts_are_synced_in_turn(rig: Rig) -> No
 
 def test_an_entry_larger_than_a_segment_is_refused(rig: Rig) -> None:
     rig.append(4096 - 512 - 52 - 24)
-    with pytest.raises(ValueError, match="larger than a batch"):
+    with pytest.raises(ValueError, match="larger than the maximum batch size"):
         rig.wal.plan([(2, 1, bytes(4096 - 512 - 52 - 23))], HardState(1, 0, 0))
 
 
@@ -147,7 +147,7 @@ def test_entries_and_terms_that_do_not_fit_are_refused(rig: Rig, entries: list, 
 
 def test_a_term_that_goes_back_is_refused(rig: Rig) -> None:
     rig.write((), HardState(2, 0, 0))
-    with pytest.raises(ValueError, match="term 1 cannot follow term 2"):
+    with pytest.raises(ValueError, match=r"cannot write term 1 to the log, .* the higher term 2"):
         rig.wal.plan((), HardState(1, 0, 0))
 
 

@@ -205,7 +205,7 @@ def test_both_passwords_are_valid_until_the_old_one_is_revoked(rig: Rig) -> None
     with pytest.raises(Unauthenticated):
         rig.machine.auth.check_login(former)
     assert "no old password" in change(rig, Op.USER_PASSWORD, "ann", "", OldPassword.ENDS_ALONE).result[1]
-    assert "unknown order 3" in change(rig, Op.USER_PASSWORD, "ann", "", 3).result[1]
+    assert "unknown value 3 for the option" in change(rig, Op.USER_PASSWORD, "ann", "", 3).result[1]
 
 
 def test_a_plain_password_change_revokes_both_passwords(rig: Rig) -> None:

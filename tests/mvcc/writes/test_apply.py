@@ -76,7 +76,7 @@ def raising_write_changes_nothing(plant: Callable[[], Any] | None = None) -> Non
         answers = rig.entry([0, TXN, None, [[], operations, []]])
     assert answers[0].result == (
         "Internal",
-        "coord: applying this write raised KeyError; nothing was changed",
+        "coord: internal error (KeyError) while applying this write; nothing was changed",
     )
     assert rig.last.notes == [("apply.write.raised", {"index": rig.last.index, "position": 0, "error": "KeyError"})]
     assert rig.last.events == []
@@ -227,9 +227,9 @@ def test_apply_does_not_count_the_items_of_a_body(monkeypatch: pytest.MonkeyPatc
 
 def test_unknown_kinds_and_formats_stop_the_node() -> None:
     rig = Rig()
-    with pytest.raises(NodeError, match="upgrade first"):
+    with pytest.raises(NodeError, match="upgrade this node"):
         rig.apply(b"\x84\x01\x18\x63\xf6\x40")
-    with pytest.raises(NodeError, match="upgrade first"):
+    with pytest.raises(NodeError, match="upgrade coord first"):
         rig.apply(b"\x84\x02\x00\xf6\x40")
     with pytest.raises(NodeError, match="entry 2"):
         rig.apply(b"garbage")

@@ -73,11 +73,15 @@ REFUSED = [
     (1, [K, V, 0, False, True], ("InvalidArgument", "etcdserver: value is provided")),
     (1, [K, V, 5, False, False, True], ("InvalidArgument", "etcdserver: lease is provided")),
     (1, [K, V, -1], NO_LEASE),
-    (1, [K, V, 2**63], ("InvalidArgument", "coord: lease of put must fit in 64 bits")),
+    (1, [K, V, 2**63], ("InvalidArgument", "coord: the field 'lease' of put must fit in 64 bits")),
     (6, [0], NO_LEASE),
     (6, [-3], NO_LEASE),
     (5, [9_000_000_001], ("OutOfRange", "etcdserver: too large lease TTL")),
-    (5, [1, -1], ("InvalidArgument", f"coord: a lease id must be 1 … {2**63 - 1}, or 0 to have one chosen")),
+    (
+        5,
+        [1, -1],
+        ("InvalidArgument", f"coord: a lease id must be between 1 and {2**63 - 1}, or 0 to let the cluster choose one"),
+    ),
     (3, txn(), None),
     (3, txn([3, txn([1, [K, V]])], [1, [K, V]]), DUPLICATE),
     (3, txn([3, txn([1, [b"k", V]], [1, [b"k", V]])]), DUPLICATE),
@@ -93,37 +97,56 @@ REFUSED = [
     (3, txn([20, [K, b"", 0, 0, 0, 5]]), SORT),
     (3, txn([]), ("InvalidArgument", "etcdserver: key not found")),
     (3, txn([9, []]), ("Unimplemented", "coord: this release knows no operation 9 in a txn")),
-    (3, txn([1, [K, V], 1]), ("Unimplemented", "coord: this release knows no item 3 of an operation")),
+    (
+        3,
+        txn([1, [K, V], 1]),
+        ("Unimplemented", "coord: an operation in a txn has more than the 2 items that this release supports"),
+    ),
     (3, [[], []], ("InvalidArgument", "coord: a txn must be an array [compares, success, failure]")),
-    (3, [[], [], [], 1], ("Unimplemented", "coord: this release knows no item 4 of txn")),
+    (3, [[], [], [], 1], ("Unimplemented", "coord: a txn has more than the 3 items that this release supports")),
     (3, nested(129), TOO_MANY),
     (3, [[[5, 0, K, 1]], [], []], ("InvalidArgument", "coord: unknown compare target 5")),
     (
         3,
         [[[3, 0, K, 1]], [], []],
-        ("InvalidArgument", "coord: operand of compare must be a byte string, not the integer 1"),
+        ("InvalidArgument", "coord: the field 'operand' of compare must be a byte string, not the integer 1"),
     ),
     (
         3,
         [[[0, 0, K, V]], [], []],
-        ("InvalidArgument", "coord: operand of compare must be an integer, not a byte string"),
+        ("InvalidArgument", "coord: the field 'operand' of compare must be an integer, not a byte string"),
     ),
-    (7, [1], ("Unimplemented", "coord: this release knows no item 1 of register")),
-    (1, [K, V, 0, False, False, False, False, 1], ("Unimplemented", "coord: this release knows no item 8 of put")),
-    (1, [K], ("InvalidArgument", "coord: put lacks value")),
-    (1, ["k", V], ("InvalidArgument", "coord: key of put must be a byte string, not a text string")),
-    (1, [K, V, 1.0], ("InvalidArgument", "coord: lease of put must be an integer, not a float (1.0): send an integer")),
-    (1, [K, V, True], ("InvalidArgument", "coord: lease of put must be an integer, not a boolean")),
-    (1, [K, V, 0, 1], ("InvalidArgument", "coord: prev_kv of put must be a boolean, not the integer 1")),
+    (7, [1], ("Unimplemented", "coord: register has more than the 0 items that this release supports")),
+    (
+        1,
+        [K, V, 0, False, False, False, False, 1],
+        ("Unimplemented", "coord: put has more than the 7 items that this release supports"),
+    ),
+    (1, [K], ("InvalidArgument", "coord: put is missing the field 'value'")),
+    (1, ["k", V], ("InvalidArgument", "coord: the field 'key' of put must be a byte string, not a text string")),
+    (
+        1,
+        [K, V, 1.0],
+        ("InvalidArgument", "coord: the field 'lease' of put must be an integer, not a float (1.0): send an integer"),
+    ),
+    (1, [K, V, True], ("InvalidArgument", "coord: the field 'lease' of put must be an integer, not a boolean")),
+    (1, [K, V, 0, 1], ("InvalidArgument", "coord: the field 'prev_kv' of put must be a boolean, not the integer 1")),
     (1, {}, ("InvalidArgument", "coord: the arguments of put must be an array, not a dict")),
-    (4, [2**63], ("InvalidArgument", "coord: revision of compact must fit in 64 bits")),
+    (4, [2**63], ("InvalidArgument", "coord: the field 'revision' of compact must fit in 64 bits")),
     (8, [3, 1, 1], ("InvalidArgument", "coord: unknown alarm action 3")),
     (8, [1, 1, 3], ("InvalidArgument", "coord: unknown alarm 3")),
-    (8, [1, 0, 0], ("InvalidArgument", "coord: to activate an alarm, say which: 1 (NOSPACE) or 2 (CORRUPT)")),
-    (99, [], ("Unimplemented", "coord: this release knows no write with op 99")),
-    (20, [K], ("Unimplemented", "coord: this release knows no write with op 20")),
-    (True, [K, V], ("InvalidArgument", "coord: op must be an integer, not a boolean")),
-    (1.0, [K, V], ("InvalidArgument", "coord: op must be an integer, not a float (1.0): send an integer")),
+    (8, [1, 0, 0], ("InvalidArgument", "coord: to activate an alarm, specify its type: 1 (NOSPACE) or 2 (CORRUPT)")),
+    (99, [], ("Unimplemented", "coord: this release does not support writes with the operation code 99")),
+    (20, [K], ("Unimplemented", "coord: this release does not support writes with the operation code 20")),
+    (True, [K, V], ("InvalidArgument", "coord: the operation code (op) of a write must be an integer, not a boolean")),
+    (
+        1.0,
+        [K, V],
+        (
+            "InvalidArgument",
+            "coord: the operation code (op) of a write must be an integer, not a float (1.0): send an integer",
+        ),
+    ),
 ]
 
 
@@ -143,10 +166,10 @@ def test_nested_transactions_get_the_remaining_operation_limit() -> None:
     [
         ([K, 5], None),
         ([b"", 5], EMPTY),
-        ([K], ("InvalidArgument", "coord: guard lacks create_revision")),
-        ([K, 0], ("InvalidArgument", "coord: the create_revision of a guard must be above 0")),
-        ([K, -1], ("InvalidArgument", "coord: create_revision of guard must be 0 … 2^64-1")),
-        ([K, 5, 1], ("Unimplemented", "coord: this release knows no item 3 of guard")),
+        ([K], ("InvalidArgument", "coord: guard is missing the field 'create_revision'")),
+        ([K, 0], ("InvalidArgument", "coord: the create_revision in a write's fence (guard) must be greater than 0")),
+        ([K, -1], ("InvalidArgument", "coord: the field 'create_revision' of guard must be between 0 and 2^64-1")),
+        ([K, 5, 1], ("Unimplemented", "coord: guard has more than the 2 items that this release supports")),
         (5, ("InvalidArgument", "coord: the arguments of guard must be an array, not the integer 5")),
     ],
 )
@@ -155,7 +178,10 @@ def test_fences_are_validated(guard: Any, expected: Any) -> None:
 
 
 def test_register_takes_no_fence() -> None:
-    assert refusal(7, [], [K, 5]) == ("InvalidArgument", "coord: register takes no guard")
+    assert refusal(7, [], [K, 5]) == (
+        "InvalidArgument",
+        "coord: a client's register operation cannot have a fence (guard)",
+    )
 
 
 trees = st.recursive(

@@ -24,7 +24,7 @@ def unknown_client_is_refused() -> None:
     (answer,) = rig.entry(numbered(1), client=77, low=1)
     assert not answer.ok
     assert answer.result[0] == "FailedPrecondition"
-    assert answer.result[1].startswith("coord: the client is not registered")
+    assert answer.result[1].startswith("coord: this client id is not registered")
     assert rig.keys() == []
 
 
@@ -66,7 +66,10 @@ def closed_number_is_never_applied() -> None:
     rig.entry(numbered(1), client=client, low=1)
     rig.entry(numbered(3), client=client, low=3)
     (answer,) = rig.entry(numbered(2, b"late"), client=client, low=1)
-    assert answer.result == ("FailedPrecondition", "coord: number 2 is below the client's low, 3")
+    assert answer.result == (
+        "FailedPrecondition",
+        "coord: the write's sequence number 2 is too old: the client has already closed all numbers below 3",
+    )
     assert rig.get(b"k")[5] == b"v"
 
 
@@ -149,7 +152,7 @@ def test_a_reused_sequence_number_is_refused() -> None:
         [1, PUT, None, [b"k", b"v", 0]],
     ):
         (answer,) = rig.entry(other, client=client, low=1)
-        assert answer.result == ("InvalidArgument", "coord: number 1 stands for another write")
+        assert answer.result == ("InvalidArgument", "coord: sequence number 1 was already used for a different write")
     assert rig.get(b"k")[3] == 1
 
 
@@ -224,12 +227,18 @@ def test_large_answers_keep_revision_and_outcome() -> None:
 
 def test_sequence_numbers_and_client_ids_require_each_other() -> None:
     rig = Rig()
-    assert rig.entry(numbered(1))[0].result == ("InvalidArgument", "coord: a numbered write needs a client id")
+    assert rig.entry(numbered(1))[0].result == (
+        "InvalidArgument",
+        "coord: a write with a sequence number requires a client id: register the client first",
+    )
     client = rig.register()
     (answer,) = rig.entry(numbered(0), client=client, low=0)
-    assert answer.result == ("InvalidArgument", "coord: a registered client's writes are numbered from 1")
+    assert answer.result == (
+        "InvalidArgument",
+        "coord: the sequence number of a registered client's write must be at least 1",
+    )
     (answer,) = rig.entry(numbered(0), client=client + 1, low=0)
-    assert answer.result[1].startswith("coord: the client is not registered")
+    assert answer.result[1].startswith("coord: this client id is not registered")
     assert rig.keys() == []
 
 
@@ -325,7 +334,10 @@ def test_sequence_numbers_are_distinguished_across_the_frames_of_an_entry(known:
     if known == 1:
         assert answers[2] == answers[0]
     else:
-        assert answers[2].result == ("FailedPrecondition", "coord: number 1 is below the client's low, 2")
+        assert answers[2].result == (
+            "FailedPrecondition",
+            "coord: the write's sequence number 1 is too old: the client has already closed all numbers below 2",
+        )
     assert rig.machine.revision == 4
 
 
@@ -335,5 +347,5 @@ def test_registration_shares_no_entry() -> None:
     register = frame([0, REGISTER, None, []])
     first, second = rig.frames(register, register)
     assert first.ok
-    assert second.result == ("InvalidArgument", "coord: register must be alone in its entry")
+    assert second.result == ("InvalidArgument", "coord: a client registration must be the only write in its log entry")
     assert rig.register() == first.result + 1

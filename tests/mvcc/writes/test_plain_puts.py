@@ -141,7 +141,10 @@ def test_a_put_that_raises_changes_nothing_and_the_others_are_applied(
             patch.setattr(owner, method, partialmethod(planted, honest=getattr(owner, method)))
         answers = rig.frames(refused, frame(*puts[:3], client=CLIENT, low=1), last)
     assert [answer.ok for answer in answers] == [False, True, False, True, True, True]
-    assert answers[2].result == ("Internal", "coord: applying this write raised RuntimeError; nothing was changed")
+    assert answers[2].result == (
+        "Internal",
+        "coord: internal error (RuntimeError) while applying this write; nothing was changed",
+    )
     assert [note[1]["position"] for note in rig.last.notes] == [2]
     others = other.frames(refused, frame(puts[0], puts[2], client=CLIENT, low=1), last)
     assert [*answers[:2], *answers[3:]] == others
@@ -177,7 +180,7 @@ def test_a_retry_is_matched_by_content_until_the_flush_and_then_by_digest(
     for _ in range(2):
         assert rig.entry(write, client=client, low=1) == first
         (answer,) = rig.entry(another, client=client, low=1)
-        assert answer.result == ("InvalidArgument", "coord: number 1 stands for another write")
+        assert answer.result == ("InvalidArgument", "coord: sequence number 1 was already used for a different write")
         rig.machine.flush_rows()
     record = rig.machine._clients.use(client, 1, (rig.machine.applied_index, 0))
     assert record is not None
@@ -211,7 +214,7 @@ def test_a_put_is_the_same_in_a_run_and_by_itself(
         assert sent(first, put) == sent(again, put) == [answer]
     refused = sent(again, *([number, PUT, None, [b"k", b"another"]] for number in range(1, 7)))
     assert not any(answer.ok for answer in refused)
-    assert {answer.result[1].partition(" stands ")[2] for answer in refused} == {"for another write"}
+    assert {answer.result[1].partition(" was already used ")[2] for answer in refused} == {"for a different write"}
     assert [rig.get(put[3][0])[3:] for put in puts] == [[1, 0, put[3][1]] for put in puts]
 
 

@@ -235,7 +235,7 @@ def test_a_member_with_the_record_turned_off_says_so_and_writes_no_file():
         await cluster.leader()
         await named(cluster, "n1", "ann").put(b"k", b"")
         await cluster.advance(2)
-        assert await ask(cluster, "n1", b"k") == ([None], {"n1": "its record of authors is turned off"})
+        assert await ask(cluster, "n1", b"k") == ([None], {"n1": "it is configured not to record who made each write"})
         assert not cluster.members["n1"].disk.exists(AUTHORS)
 
     play(scenario, size=1, records_authors=False, **NEW)
@@ -351,7 +351,7 @@ def test_a_bad_disk_costs_no_write_and_is_logged(monkeypatch):
         assert await ask(cluster, "n1", b"k") == (["write:ann"], {})
         with monkeypatch.context() as patch:
             patch.setattr(type(node.recorder._file), "search", fail)
-            assert (await ask(cluster, "n1", b"k"))[1] == {"n1": "its record of authors cannot be read"}
+            assert (await ask(cluster, "n1", b"k"))[1] == {"n1": "it cannot read its record of who made each write"}
 
         monkeypatch.setattr(page, "_FULL_BYTES", 60)
         node.env.author_worker.hang()
@@ -360,7 +360,7 @@ def test_a_bad_disk_costs_no_write_and_is_logged(monkeypatch):
             await cluster.advance(0.1)
         assert len(node.recorder._pages) <= 4
         assert len(node.env.author_worker._jobs) <= 1
-        assert (await ask(cluster, "n1", b"k"))[1] == {"n1": "its disk does not answer"}
+        assert (await ask(cluster, "n1", b"k"))[1] == {"n1": "its disk is not responding"}
         host.repair_disk()
         await cluster.advance(2)
         assert await names(cluster, "n1", b"k") == ["write:ann"]

@@ -95,16 +95,24 @@ REFUSED = [
         id="which cluster",
     ),
     pytest.param(
-        {"cluster_id": 7}, {}, RefusalCode.OTHER_CLUSTER, "cluster 7 and cluster c0ffee are two clusters", id="cluster"
+        {"cluster_id": 7}, {}, RefusalCode.OTHER_CLUSTER, "belong to different clusters, 7 and c0ffee", id="cluster"
     ),
     pytest.param(
-        {"cluster_id": 0, "bootstrap_id": 7}, {}, RefusalCode.OTHER_FLAGS, "give all members the same", id="flags"
+        {"cluster_id": 0, "bootstrap_id": 7},
+        {},
+        RefusalCode.OTHER_FLAGS,
+        "use the same values on all members",
+        id="flags",
     ),
     pytest.param(
-        {"bootstrap_id": 7}, {"cluster_id": 0}, RefusalCode.FLAGS_DIFFER, "give all members the same", id="flags, here"
+        {"bootstrap_id": 7},
+        {"cluster_id": 0},
+        RefusalCode.FLAGS_DIFFER,
+        "use the same values on all members",
+        id="flags, here",
     ),
-    pytest.param({"to": N3}, {}, RefusalCode.OTHER_NAME, "3 was called, but this is member 1", id="by another name"),
-    pytest.param({}, {"member_id": 0}, RefusalCode.NOT_READY, "not been told its id", id="by a name not known yet"),
+    pytest.param({"to": N3}, {}, RefusalCode.OTHER_NAME, "meant for member 3 reached member 1", id="by another name"),
+    pytest.param({}, {"member_id": 0}, RefusalCode.NOT_READY, "has no member id yet", id="by a name not known yet"),
     pytest.param({"member": N1}, {}, RefusalCode.SAME_NAME, "its own --name, peer URLs and --data-dir", id="itself"),
     pytest.param(
         {"member": 9, "peer_urls": ("http://n9:7380",)},
@@ -135,9 +143,27 @@ REFUSED = [
         "another data directory",
         id="wiped, by this disk",
     ),
-    pytest.param({"boot": 2}, {}, RefusalCode.OLD_BOOT, "start 2, and start 3 has been seen", id="an old copy"),
-    pytest.param({"nonce": 34}, {}, RefusalCode.OLD_BOOT, "its start 3 has been seen before", id="an old copy too"),
-    pytest.param({"last_index": 99}, {}, RefusalCode.LOST_ENTRIES, "ends at 99, below what it ack", id="lost entries"),
+    pytest.param(
+        {"boot": 2},
+        {},
+        RefusalCode.OLD_BOOT,
+        "start number 2, but the cluster has already seen start number 3",
+        id="an old copy",
+    ),
+    pytest.param(
+        {"nonce": 34},
+        {},
+        RefusalCode.OLD_BOOT,
+        "start number 3, but an earlier process already used that number",
+        id="an old copy too",
+    ),
+    pytest.param(
+        {"last_index": 99},
+        {},
+        RefusalCode.LOST_ENTRIES,
+        "ends at index 99, which is below an entry that it ack",
+        id="lost entries",
+    ),
     pytest.param(
         {"incarnation": 112, "evidence": RollbackEvidence(is_rejoining=True, former=(102,))},
         {},
@@ -153,7 +179,11 @@ REFUSED = [
         id="a copy from before it came back",
     ),
     pytest.param(
-        {"release": FIRST}, {"cluster_version": 2}, RefusalCode.OLD_RELEASE, "needs coord 0.2 or later", id="an old one"
+        {"release": FIRST},
+        {"cluster_version": 2},
+        RefusalCode.OLD_RELEASE,
+        "requires coord 0.2 or later",
+        id="an old one",
     ),
 ]
 
@@ -170,8 +200,8 @@ def test_invalid_hellos_are_refused(hello: dict[str, Any], local: dict[str, Any]
 def test_a_release_that_cannot_rejoin_gets_another_remedy(change: dict[str, Any]) -> None:
     """The first release does not report what it knows. It ends for good when its disk was rolled back."""
     for evidence, text in (
-        (None, "start it with theirs; else remove it"),
-        (RollbackEvidence(), "it recovers by itself"),
+        (None, "start it with their release; otherwise remove it"),
+        (RollbackEvidence(), "the member recovers automatically"),
     ):
         answer = check_hello(evolve(HELLO, evidence=evidence, **change), LOCAL)
         assert isinstance(answer, Refusal)
@@ -231,7 +261,7 @@ def test_a_joiner_is_assigned_its_id() -> None:
         (evolve(WITH_N4, removed=frozenset({N4})), RefusalCode.NOT_ADDED, "no member of the cluster has"),
         (evolve(WITH_N4, members={N4: member(N4, 7)}), RefusalCode.ALREADY_JOINED, "'coord member remove 4'"),
         (evolve(WITH_N4, members={N4: member(N4, 7)}), RefusalCode.ALREADY_JOINED, "'coord invite --replace'"),
-        (UNFOUNDED, RefusalCode.NOT_READY, "no cluster yet"),
+        (UNFOUNDED, RefusalCode.NOT_READY, "has not created or joined a cluster yet"),
     ],
 )
 def test_a_joiner_is_refused(local: LocalView, code: RefusalCode, text: str) -> None:

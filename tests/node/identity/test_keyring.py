@@ -91,6 +91,6 @@ def test_what_another_key_is_told(hello: Hello, key: bytes, added_key: bytes, co
 
 
 def test_a_refusal_names_the_caller_and_its_key() -> None:
-    assert unknown_key("n2", b"\xab" * 32).text.startswith(f"n2 shows the key {'ab' * 8}, which")
+    assert unknown_key("n2", b"\xab" * 32).text.startswith(f"n2 presented the key {'ab' * 8}, and")
     assert "only if you are sure that it is a member, copy members.keys" in unknown_key("n2", b"").text
-    assert unknown_key("", b"").text.startswith("a member shows no certificate, which")
+    assert unknown_key("", b"").text.startswith("a member presented no certificate, and")

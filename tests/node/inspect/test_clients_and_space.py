@@ -69,7 +69,7 @@ def test_connections_of_all_members_have_rates_watches_and_leases() -> None:
             assert (second.name, second.watches, second.leases, second.behind_revisions) == ("calm", 1, 2, 0)
             cut = await calm.connections(sort="watches", limit=1)
             assert ([one.name for one in cut.connections], cut.count) == (["calm"], 2)
-            with pytest.raises(InvalidArgument, match="sort by one of"):
+            with pytest.raises(InvalidArgument, match="cannot sort connections by this column: it must be one of"):
                 await calm.connections(sort="colour")
             others = [name for name in cluster.names if name != second.node]
             for name in others:

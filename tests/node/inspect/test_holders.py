@@ -140,7 +140,7 @@ def test_an_expiry_is_told_by_its_name(kind):
             for name in ("a", f"{lease:x}"):
                 ((_, summary),) = await told(client, lock=name)
                 assert kind.partition(",")[0] in summary
-                assert "No renewal arrived, and nothing recorded shows why." in summary
+                assert "No lease renewal arrived, and the logs do not show why." in summary
 
     play(scene)
 
@@ -339,7 +339,8 @@ def test_a_habit_is_counted_and_silences_nobody():
             await trio.sleep(70)
             counted = 120 + LINES_OF_PROGRAM[0] + 21 - len(lines(cluster, "client.keys."))
             assert any(
-                f"client.keys.deleted. Only counted: {counted}." in one for one in (await other.incidents()).unseen
+                f"client.keys.deleted. Log lines suppressed: {counted}." in one
+                for one in (await other.incidents()).unseen
             )
 
     play(scene)
@@ -359,7 +360,7 @@ def test_keys_that_expire_on_purpose_allege_nothing_and_leave_the_lines_of_locks
             ((_, summary),) = await told(operator)
             assert "lost the lock a" in summary
             assert len(lines(cluster, "lease.holder.")) <= LINES_OF_PROGRAM[0] + 2
-            assert not any("counted" in text for text in (await operator.incidents()).unseen)
+            assert not any("Log lines suppressed" in text for text in (await operator.incidents()).unseen)
 
     play(scene)
 

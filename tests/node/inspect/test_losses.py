@@ -151,8 +151,8 @@ def test_the_change_behind_a_refusal(changes, key, says, is_audited):
 @pytest.mark.parametrize(
     ("mode", "retention", "says"),
     [
-        ("periodic", 86_400, "s stayed. The retention is 24.0 h."),
-        ("revision", 1_000, "The retention is 1000 revisions."),
+        ("periodic", 86_400, "s of history was kept. The configured retention is 24.0 h."),
+        ("revision", 1_000, "The configured retention is 1000 revisions."),
         ("periodic", 0, "the history of all keys was compacted early"),
         ("revision", 1, ""),
     ],
@@ -200,7 +200,9 @@ def test_the_team_that_cuts_the_history_is_named_with_the_command_that_limits_it
             shlex.quote(user) for user in named
         ]
         assert bool(
-            re.search(f"9. % of the newest bytes were in the keys of the users? {' and '.join(named)}", row[3])
+            re.search(
+                f"9. % of the most recently stored bytes were in the keys of the users? {' and '.join(named)}", row[3]
+            )
         ) == bool(named)
         root.node.quota._compacted_early_at -= 3_600
         assert shown() == ['coord_mvcc_history_cut{user=""} 0']

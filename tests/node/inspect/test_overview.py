@@ -27,7 +27,11 @@ def test_the_overview_follows_load_a_killed_leader_and_the_loss_of_the_quorum() 
                 await trio.sleep(0.1)
         async with cluster.client(endpoints=[asked]) as client:
             seen = await client.overview(series=True)
-            assert (seen.state, seen.summary, seen.may_fail) == ("healthy", "Healthy: one more member may fail", 1)
+            assert (seen.state, seen.summary, seen.may_fail) == (
+                "healthy",
+                "Healthy: the cluster can tolerate one member failure",
+                1,
+            )
             roles = {one.name: one.role for one in seen.members}
             assert roles == {leader: "leader", asked: "follower", third: "follower"}
             assert all(one.lag == 0 and one.sync_us for one in seen.members)
@@ -41,7 +45,10 @@ def test_the_overview_follows_load_a_killed_leader_and_the_loss_of_the_quorum() 
             await cluster.kill(leader, power=False)
             await trio.sleep(2)
             seen = await client.overview(series=True)
-            assert seen.summary == f"Degraded: {leader} does not answer; no other member may fail"
+            assert (
+                seen.summary
+                == f"Degraded: {leader} does not answer; the cluster cannot tolerate another member failure"
+            )
             assert {one.name: one.role for one in seen.members}[cluster.leader_now()] == "leader"
             assert rate in seen.series.requests_per_s, "the past does not die with a member"
 
@@ -49,7 +56,7 @@ def test_the_overview_follows_load_a_killed_leader_and_the_loss_of_the_quorum() 
             await trio.sleep(2)
             for _ in range(3):
                 seen = await client.overview()
-                assert (seen.summary, seen.may_fail) == (f"No quorum: {asked} reaches 1 of 3 voters", -1)
+                assert (seen.summary, seen.may_fail) == (f"No quorum: {asked} can reach only 1 of 3 voters", -1)
                 await trio.sleep(3)
         async with cluster.client(endpoints=[asked]) as client:
             assert (await client.overview()).state == "unavailable"
@@ -86,7 +93,7 @@ def test_a_wrong_clock_is_a_warning_without_any_write() -> None:
             for skew_s, words in ((90, "90 s ahead of"), (-2, "2 s behind"), (0.9, ""), (-0.9, "")):
                 node.env = evolve(node.env, wall_clock=lambda skew_s=skew_s: trio.current_time() + skew_s)
                 await trio.sleep(2)
-                text = f"its clock is {words} that of {asked}, so the times of revisions may be wrong"
+                text = f"its clock is {words} that of {asked}, so the timestamps of revisions may be wrong"
                 assert (await client.overview()).warnings == ([(wrong, text)] if words else [])
 
     play(scenario)
@@ -100,13 +107,18 @@ def report(leader: int = 1, followers: tuple[Follower, ...] = ()) -> Report:
 @pytest.mark.parametrize(
     ("voters", "unheard", "alarms", "summary"),
     [
-        (1, (), (), "Healthy, but no member may fail"),
-        (4, (), (), "Healthy: one more member may fail"),
-        (5, (), (), "Healthy: two more members may fail"),
-        (5, (4,), (), "Degraded: n4 is cut off from the leader; one more member may fail"),
-        (3, (5,), (), "Degraded: n5 is cut off from the leader; one more member may fail"),
-        (3, (), ("NOSPACE",), "Degraded: the alarm NOSPACE is on; one more member may fail"),
-        (3, (), ("CORRUPT",), "Unavailable: the alarm CORRUPT is on"),
+        (1, (), (), "Healthy, but the cluster cannot tolerate any member failure"),
+        (4, (), (), "Healthy: the cluster can tolerate one member failure"),
+        (5, (), (), "Healthy: the cluster can tolerate two member failures"),
+        (5, (4,), (), "Degraded: n4 is cut off from the leader; the cluster can tolerate one more member failure"),
+        (3, (5,), (), "Degraded: n5 is cut off from the leader; the cluster can tolerate one more member failure"),
+        (
+            3,
+            (),
+            ("NOSPACE",),
+            "Degraded: the NOSPACE alarm is active; the cluster can tolerate one more member failure",
+        ),
+        (3, (), ("CORRUPT",), "Unavailable: the CORRUPT alarm is active"),
         (2, (2,), (), "Unavailable: n2 is cut off from the leader"),
     ],
 )
@@ -125,15 +137,15 @@ def test_members_of_an_older_release_count_and_may_lead() -> None:
     health = judge("n3", members, configuration, ())
     assert (health.may_fail, health.members[1].role) == (1, "leader")
     members[2] = Heard(3, "n3", True, report(leader=0))
-    assert judge("n3", members, configuration, ()).summary == "No leader: n3 hears none"
+    assert judge("n3", members, configuration, ()).summary == "No leader: n3 has not heard from one"
 
 
 @pytest.mark.parametrize(
     ("roles", "why"),
     [
         (("candidate", "follower"), "an election is under way"),
-        (("follower", "follower"), "n1 hears none"),
-        (("candidate", None), "n1 hears none"),
+        (("follower", "follower"), "n1 has not heard from one"),
+        (("candidate", None), "n1 has not heard from one"),
     ],
 )
 def test_an_election_needs_a_candidate_and_a_quorum_without_a_leader(roles, why) -> None:

@@ -13,7 +13,7 @@ from tests.client.test_namespace import scene
 
 pytestmark = pytest.mark.slow
 ONLY_OWN = "You see only"
-UNKNOWN = "No renewal arrived, and nothing recorded shows why."
+UNKNOWN = "No lease renewal arrived, and the logs do not show why."
 
 
 async def abandon(client, *locks, ttl_s=2):
@@ -83,7 +83,7 @@ async def test_a_broken_lock_of_another_is_not_named(cluster, root, client):
         await trio.sleep(1)
     (summary,), _ = await told(client)
     broken = re.findall(r"lost the lock (\S+): admin \(user root\) at admin broke the lock (.*?) with", summary)
-    assert broken == [("app/beside", "(of others)"), ("app/own", "app/own")]
+    assert broken == [("app/beside", "(name hidden)"), ("app/own", "app/own")]
 
 
 @scene("ann")
@@ -118,7 +118,7 @@ async def test_a_mass_expiry_names_only_own_locks_and_says_what_the_log_lacks(cl
     _, answer = await told(client)
     assert answer.incidents[0].evidence[-1].event == "lease.mass.expired"
     assert " lost the locks app/" in answer.incidents[0].summary
-    assert answer.unseen[1:] == ["An expiry or a delete ended more locks than the log names."]
+    assert answer.unseen[1:] == ["A lease expiry or a delete removed more locks than its log line lists."]
 
 
 @scene("ann")
@@ -149,7 +149,7 @@ async def test_an_answer_says_that_the_newest_events_are_not_read_yet(cluster, r
     await abandon(client, "l")
     await trio.sleep(5)
     summaries, answer = await told(client)
-    assert (summaries, answer.unseen[1:]) == ([], ["The newest events are not read yet. Ask again in 16 s."])
+    assert (summaries, answer.unseen[1:]) == ([], ["The newest events have not been read yet. Try again in 16 s."])
     await trio.sleep(16)
     summaries, answer = await told(client)
     assert (len(summaries), answer.unseen[1:]) == (1, [])

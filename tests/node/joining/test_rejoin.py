@@ -121,8 +121,8 @@ def test_a_member_stops_if_only_it_has_what_the_others_lost() -> None:
         play_on_cluster(scenario)
     [error] = leaves(caught.value)
     assert isinstance(error, DataDirError)
-    assert "the others went on without it" in str(error)
-    assert "Keep a copy of its --data-dir" in str(error)
+    assert "the other members continued without that entry" in str(error)
+    assert "Keep a copy of the --data-dir of member" in str(error)
 
 
 @pytest.mark.slow

@@ -216,7 +216,10 @@ def test_the_contenders_of_a_name_are_bounded(monkeypatch: pytest.MonkeyPatch) -
     member = queued(2, kind=LockKind.ETCD)
     member.put(b"a/x")
     member.put(b"a/y")
-    assert member.settled() == [OWNED, "coord: more than 3 keys contend for this name"]
+    assert member.settled() == [
+        OWNED,
+        "coord: this lock or election has too many holders and waiters: the limit is 3 keys",
+    ]
     assert member.is_empty
 
 

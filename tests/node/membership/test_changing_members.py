@@ -319,7 +319,7 @@ def test_another_members_directory_is_refused() -> None:
         await cluster.kill("n2")
         cluster.hosts["n2"].disk, disk = cluster.hosts["n1"].disk.image(), cluster.hosts["n2"].disk
         cluster.hosts["n2"].open_directory()
-        with pytest.raises(DataDirError, match="set --name and the peer URLs as they were"):
+        with pytest.raises(DataDirError, match="set --name and the peer URLs back to their previous values"):
             cluster.hosts["n2"].recover_node(cluster.hosts["n2"].workers())
         cluster.hosts["n2"].disk = disk
         await cluster.start("n2")

@@ -239,7 +239,7 @@ def test_a_member_is_not_ready_before_it_has_caught_up_once() -> None:
         assert cluster.node(one).service.health()["linearizable_read"] is not None
         seen = cluster.node(leader).revision
         arguments = [b"k", b"", 0, 0, 0, 0, True, False, False, 0, 0, 0, 0, seen]
-        with pytest.raises(Unavailable, match="has seen"):
+        with pytest.raises(Unavailable, match="has already seen"):
             await client(cluster, one).request(Method.RANGE, arguments)
         cluster.heal()
         await cluster.node(one).replay.caught_up.wait()

@@ -376,9 +376,15 @@ def test_a_removed_id_never_returns() -> None:
             [[f"http://n4:{port}" for port in range(1, 30)]],
             "InvalidArgument: etcdserver: given member URLs are invalid",
         ),
-        ([], "InvalidArgument: coord: member_add lacks peer URLs"),
-        (["http://n4:1"], "InvalidArgument: coord: peer URLs of member_add must be an array, not a text string"),
-        ([["http://n4:1"], False, 1], "Unimplemented: coord: this release knows no item 3 of member_add"),
+        ([], "InvalidArgument: coord: member_add is missing the field 'peer URLs'"),
+        (
+            ["http://n4:1"],
+            "InvalidArgument: coord: the field 'peer URLs' of member_add must be an array, not a text string",
+        ),
+        (
+            [["http://n4:1"], False, 1],
+            "Unimplemented: coord: member_add has more than the 2 items that this release supports",
+        ),
     ],
 )
 def test_add_is_refused(arguments: list[Any], text: str) -> None:
@@ -390,7 +396,7 @@ def test_a_learner_is_added_while_a_voter_is_missing_but_not_without_a_quorum() 
     rig.raft.inactive.update((N2, N3))
     refusal = rig.refused(ADD, ["http://n4:7380"], True)
     assert "unhealthy cluster: n2, n3 cannot" in refusal
-    assert refusal.endswith("but wait for a member that will return")
+    assert refusal.endswith("but if the member will come back, wait for it instead")
     rig.raft.inactive.remove(N3)
     rig.change(ADD, ["http://n4:7380"], True)
     assert rig.configuration().learners == ids(50)
@@ -505,8 +511,8 @@ NOT_ENOUGH = "FailedPrecondition: etcdserver: re-configuration failed due to not
     [
         ([N5], "NotFound: etcdserver: member not found"),
         ([N1, N2, N3], NOT_ENOUGH),
-        ([], "InvalidArgument: coord: member-remove needs the ids of members"),
-        (["n2"], "InvalidArgument: coord: member-remove needs the ids of members"),
+        ([], "InvalidArgument: coord: member-remove requires a list of one or more member ids"),
+        (["n2"], "InvalidArgument: coord: member-remove requires a list of one or more member ids"),
     ],
 )
 def test_remove_is_refused(who: list[Any], text: str) -> None:
@@ -520,7 +526,7 @@ def test_remove_of_a_started_member_is_refused_if_the_rest_has_not_started() -> 
 def test_remove_is_refused_without_an_active_quorum_unless_it_removes_the_dead_member() -> None:
     rig = Rig()
     rig.raft.inactive.add(N3)
-    assert rig.refused(REMOVE, [N2]).startswith("Unavailable: etcdserver: unhealthy cluster: of the 2 voters")
+    assert rig.refused(REMOVE, [N2]).startswith("Unavailable: etcdserver: unhealthy cluster: only 1 of the 2 voters")
     assert len(rig.change(REMOVE, [N3])) == 2
 
 
@@ -561,9 +567,9 @@ def test_a_leader_that_cannot_transfer_leadership_is_not_removed() -> None:
     rig.turn()
     rig.now = 2.0
     rig.turn()
-    assert "no other voter can take the lead over" in rig.answers.pop().text
+    assert "no other voter can take over leadership" in rig.answers.pop().text
     rig.raft.refuses_transfer = True
-    assert "no other voter can take the lead over" in rig.refused(REMOVE, [N1])
+    assert "no other voter can take over leadership" in rig.refused(REMOVE, [N1])
     assert rig.change(REMOVE, [N2])
 
 
@@ -584,7 +590,7 @@ def test_update_changes_the_peer_urls() -> None:
         ([N5, ["http://x:1"]], "NotFound: etcdserver: member not found"),
         ([N2, ["http://n3:7380"]], "FailedPrecondition: etcdserver: Peer URLs already exists"),
         ([N2, ["nonsense"]], "InvalidArgument: etcdserver: given member URLs are invalid"),
-        ([N2], "InvalidArgument: coord: member_update lacks peer URLs"),
+        ([N2], "InvalidArgument: coord: member_update is missing the field 'peer URLs'"),
     ],
 )
 def test_update_is_refused(arguments: list[Any], text: str) -> None:

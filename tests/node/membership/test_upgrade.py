@@ -84,7 +84,7 @@ def test_a_late_founder_that_is_too_old_stops_and_says_why(is_cut_off: bool) -> 
         cluster.network.heal()
         await trio.sleep(20)
 
-    why = pytest.RaisesExc(DataDirError, match=r"needs coord .* or later, and the member runs coord 0\.4")
+    why = pytest.RaisesExc(DataDirError, match=r"requires coord .* or later, but the member runs coord 0\.4")
     with pytest.RaisesGroup(why, flatten_subgroups=True):
         play_on_cluster(scenario, start=("n1", "n2"), options={"founds_newest": True})
 
@@ -165,7 +165,7 @@ def test_the_cluster_version_does_not_rise_while_member_states_differ() -> None:
         name = cluster.followers()[0]
         node = cluster.nodes[name]
         node.machine._leases.grant(5, 60, 1)
-        with pytest.raises(FailedPrecondition, match=rf"states differ at index \d+: {name} \("):
+        with pytest.raises(FailedPrecondition, match=rf"data differs at log index \d+: {name} \("):
             await request_version(cluster, "n1")
         assert versions(cluster) == {(1, 1)}
         await until(lambda: all(one.machine.alarms == {(node.member_id, 2)} for one in cluster.nodes.values()))
@@ -318,7 +318,7 @@ def test_members_that_differ_only_in_the_auth_revision_of_deleted_users_get_a_hi
         await until(lambda: versions(cluster) == {(1, 1)})
         before = cluster.nodes["n1"].machine.auth.revision
         cluster.nodes["n2"].machine.auth.revision = 1  # as after a snapshot from the first release
-        with pytest.raises(FailedPrecondition, match="differ in what deleted users have left"):
+        with pytest.raises(FailedPrecondition, match="hold different leftover data from deleted users"):
             await request_version(cluster, "n1", 2)
         await request_version(cluster, "n1")
         await until(lambda: versions(cluster) == {(NEWEST, NEWEST)})
@@ -365,9 +365,9 @@ def test_a_blank_member_of_an_old_release_is_refused_and_both_sides_name_the_rel
         host.release = FIRST
         with pytest.raises(BaseExceptionGroup) as error:
             await cluster.start("n4")
-        assert error.group_contains(DataDirError, match="needs coord 0.10 or later")
+        assert error.group_contains(DataDirError, match="requires coord 0.10 or later")
         refused = [event for name in NAMES for event in cluster.hosts[name].log.of("peer.hello.refused")]
-        assert any("needs coord 0.10 or later" in event["reason"] for event in refused)
+        assert any("requires coord 0.10 or later" in event["reason"] for event in refused)
 
     play_on_cluster(scenario)
 

@@ -97,7 +97,7 @@ def test_large_answers_are_refused_before_they_queue_up_on_a_link() -> None:
         assert {answer.problem for answer in await ask(node, MEMBER_ANSWER_BYTES_MAX)} == {"its answer is too large"}
         busy = cluster.node("n2")
         busy.fan_out.peers = Mock(wraps=busy.peers, buffered_bytes=lambda member: MEMBER_ANSWER_BYTES_MAX)
-        assert [answer.problem for answer in await ask(node, 100_000)] == ["", "its link is busy", ""]
+        assert [answer.problem for answer in await ask(node, 100_000)] == ["", "its peer connection is congested", ""]
         assert [answer.problem for answer in await ask(node, 100)] == ["", "", ""]
 
     play(scenario)

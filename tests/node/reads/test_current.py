@@ -65,7 +65,7 @@ def test_a_hung_member_of_a_quiet_cluster_is_not_healthy_and_no_watch_there_is_l
             for _ in range(100):
                 assert not changes.is_live
                 await trio.sleep(0.02)
-            assert "cannot write its log" in (await there.health(client_url(name))).error
+            assert "cannot write its Raft log" in (await there.health(client_url(name))).error
             cluster.repair_disk(name)
             await until(lambda: changes.is_live, 5)
             assert (await there.health(client_url(name))).is_healthy
@@ -79,9 +79,9 @@ def test_no_change_makes_the_cluster_depend_on_a_hung_voter() -> None:
         await hang_after_one_write(cluster, leader, name)
         async with cluster.client(endpoints=[leader]) as operator:
             for healthy in (other, leader):
-                with pytest.raises(Unavailable, match=f"{name} cannot take entries"):
+                with pytest.raises(Unavailable, match=f"{name} cannot accept log entries"):
                     await operator.member_remove(cluster.node(healthy).member_id)
-            with pytest.raises(FailedPrecondition, match=f"{name} cannot take entries"):
+            with pytest.raises(FailedPrecondition, match=f"{name} cannot accept log entries"):
                 await operator.move_leader(cluster.node(name).member_id)
             await operator.member_remove(cluster.node(name).member_id)
             await operator.put("k", b"after")
@@ -119,7 +119,7 @@ def test_a_member_without_room_for_a_snapshot_names_that_as_the_cause() -> None:
         cluster.fill_disk(name, free_bytes=2**20)
         await cluster.start(name)
         await trio.sleep(5)
-        assert "could not take a snapshot: the disk has" in str(
+        assert "could not install a snapshot from the leader: the snapshot needs" in str(
             cluster.node(name).service.health()["linearizable_read"]
         )
 

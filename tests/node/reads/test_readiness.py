@@ -59,7 +59,7 @@ def test_the_no_quorum_error_names_the_missing_members() -> None:
     assert rig.readiness.no_leader().text == "etcdserver: no leader: n1 waits for n2, n3"
     rig.linked = {2}
     rig.raft.role = Role.CANDIDATE
-    assert rig.readiness.no_leader().text == "etcdserver: no leader: an election is under way, n1 does not reach n3"
+    assert rig.readiness.no_leader().text == "etcdserver: no leader: an election is under way, and n1 cannot reach n3"
     rig.linked = {2, 3}
     assert rig.readiness.no_leader().text == "etcdserver: no leader: an election is under way"
     rig.others = {}
@@ -72,19 +72,19 @@ def test_only_a_new_term_without_a_leader_is_called_an_election() -> None:
 
     rig = Rig(linked={2})
     rig.raft.role = Role.PRE_CANDIDATE
-    assert why() == "n1 hears none, and does not reach n3"
+    assert why() == "n1 has not heard from a leader, and cannot reach n3"
     rig.linked = {2, 3}
     rig.raft.term = 4
     assert why() == "an election is under way"
     rig.tick(1.9)
     assert why() == "an election is under way"
     rig.tick(0.3)
-    assert why() == "n1 hears none, though it reaches all voters"
+    assert why() == "n1 has not heard from a leader, although it can reach all voters"
     rig.leader = 2
     rig.raft.term = 5
     rig.tick(0.1)
     rig.leader = 0
-    assert why() == "n1 hears none, though it reaches all voters"
+    assert why() == "n1 has not heard from a leader, although it can reach all voters"
 
 
 def test_two_of_four_are_no_quorum_and_an_unnamed_member_is_shown_by_id() -> None:
@@ -131,7 +131,7 @@ def test_a_rolled_back_member_makes_no_quorum_and_is_named() -> None:
     rig = Rig(linked={3})
     rig.readiness.rolled_back = lambda: {1, 3}
     assert rig.readiness.no_leader().text == (
-        "etcdserver: no leader: n1 waits for n2: n3 counts in no quorum, "
+        "etcdserver: no leader: n1 waits for n2: n3 does not count toward a quorum, "
         "because its disk was rolled back to an older copy"
     )
 
@@ -139,19 +139,20 @@ def test_a_rolled_back_member_makes_no_quorum_and_is_named() -> None:
 def test_a_member_without_incoming_links_reports_why() -> None:
     """It may have moved: the others answer its calls, but send their own messages to its old address."""
     rig = Rig()
-    rig.readiness.why_unheard = lambda: "the others do not reach n1"
+    rig.readiness.why_unheard = lambda: "the other members cannot reach n1"
     assert rig.readiness.no_leader().text == "etcdserver: no leader: n1 waits for n2, n3"
     rig.linked = {2, 3}
-    assert rig.readiness.no_leader().text == "etcdserver: no leader: the others do not reach n1"
+    assert rig.readiness.no_leader().text == "etcdserver: no leader: the other members cannot reach n1"
     rig.tick(2)
-    assert [event["reason"] for event in rig.log.of("cluster.leader.missing")] == ["the others do not reach n1"]
+    assert [event["reason"] for event in rig.log.of("cluster.leader.missing")] == ["the other members cannot reach n1"]
 
 
 def test_members_that_lack_committed_entries_wait_for_the_one_that_has_them() -> None:
     rig = Rig(linked={3})
     rig.readiness.is_outdated = lambda: True
     assert (
-        rig.readiness.no_leader().text == "etcdserver: no leader: n1 waits for n2: committed entries are missing here"
+        rig.readiness.no_leader().text
+        == "etcdserver: no leader: n1 waits for n2: its own log is missing committed entries"
     )
 
 
@@ -161,7 +162,9 @@ def test_members_that_lack_committed_entries_wait_for_the_one_that_has_them() ->
         pytest.param(lambda tick: Progress(10 * tick, max(0, 10 * tick - 50), 0, False), "", id="keeps up"),
         pytest.param(lambda tick: Progress(10 * tick, 0, tick // 5, False), "", id="a large entry that spills"),
         pytest.param(lambda tick: Progress(10 * tick, tick, 0, True), "", id="an overloaded leader"),
-        pytest.param(lambda tick: Progress(10 * tick, tick, tick, False), "applies too slowly", id="falls behind"),
+        pytest.param(
+            lambda tick: Progress(10 * tick, tick, tick, False), "is applying entries too slowly", id="falls behind"
+        ),
         pytest.param(lambda tick: Progress(10 * tick, 0, min(tick, 9), False), "too slowly", id="stuck in an entry"),
         pytest.param(lambda tick: Progress(10 * tick, 1, 0, True), "too slowly", id="a stuck leader"),
         pytest.param(lambda tick: Progress(0, 0, 0, False), "waits for the leader's data", id="gets nothing"),

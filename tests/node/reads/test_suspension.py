@@ -42,7 +42,7 @@ def test_a_member_that_does_not_apply_is_first_not_ready_and_then_suspended() ->
     run(rig, 1.125, confirms=9)
     assert rig.readiness.why_not_ready() is None
     run(rig, 0.125, confirms=9)
-    reason = "n1 has applied 3 of 9 entries: it applies too slowly"
+    reason = "n1 has applied only 3 of 9 log entries: it is applying entries too slowly"
     assert rig.readiness.why_not_ready().text == NOT_CURRENT + reason
     run(rig, 0.875, confirms=9)
     assert rig.reported == []
@@ -51,7 +51,7 @@ def test_a_member_that_does_not_apply_is_first_not_ready_and_then_suspended() ->
     assert [event["reason"] for event in rig.log.of("node.service.suspended")] == [reason]
     assert not rig.log.of("cluster.leader.missing")
     break_disk(rig)
-    assert rig.readiness.refusal().text.endswith("of 9 entries: a bad disk")
+    assert rig.readiness.refusal().text.endswith("of 9 log entries: a bad disk")
 
 
 @pytest.mark.parametrize(
@@ -67,7 +67,7 @@ def test_a_log_that_takes_no_writes_suspends_only_a_follower(is_leader, fault, i
     rig = ready(is_leader=is_leader)
     break_disk(rig, fault)
     why = rig.readiness.why_not_ready()
-    assert why is None if is_ready else why.text == f"{NOT_CURRENT}n1 cannot write its log: a bad disk"
+    assert why is None if is_ready else why.text == f"{NOT_CURRENT}n1 cannot write its Raft log: a bad disk"
     assert rig.readiness.is_suspended == is_suspended
 
 
@@ -90,7 +90,7 @@ def test_a_missing_quorum_is_named_before_a_bad_disk() -> None:
     run(rig, 0.125)
     assert rig.readiness.is_suspended
     break_disk(rig, "hung")
-    assert "no quorum has confirmed a read of n1 for 3 s" in rig.readiness.refusal().text
+    assert "no quorum has confirmed a linearizable read on n1 for 3 s" in rig.readiness.refusal().text
     rig = ready()
     break_disk(rig, "hung")
     rig.leader = 0

@@ -164,7 +164,10 @@ def fill(disk: SimDisk, patch: pytest.MonkeyPatch) -> None:
 @pytest.mark.parametrize(
     ("harm", "remedy"),
     [
-        (forbid, f"runs as user {os.geteuid()}: let it write there. If files of the node belong to another user"),
+        (
+            forbid,
+            f"runs as user {os.geteuid()}: give that user write access. If the node's files belong to another user",
+        ),
         (fill, "keep fewer backups"),
     ],
 )
@@ -236,7 +239,7 @@ def test_a_stalled_backup_disk_is_reported_and_blocks_no_other_member() -> None:
         hanging.backup_schedule.worker = SimWorker(random.Random(1))  # nobody runs its jobs
         await trio.sleep(1.9 * INTERVAL_S)
         assert hanging.backup_schedule.is_missed
-        assert "a disk that does not answer" in hanging.service.status()["errors"][0]
+        assert "a disk that is not responding" in hanging.service.status()["errors"][0]
         assert cluster.hosts["n1"].log.of("backup.schedule.late")
         assert not any(cluster.nodes[name].backup_schedule.is_missed for name in ("n2", "n3"))
 

@@ -139,7 +139,7 @@ def test_a_backup_has_all_that_was_applied_when_it_began(rig: BackupRig) -> None
     head = scan_snapshot(lambda length: _take(left, length), "backup")
     assert (head.index, head.size_bytes) == (1, len(data))
     assert rig.ask(backup, len(data)) == (len(data), b"")
-    with pytest.raises(FailedPrecondition, match="begin a new one"):
+    with pytest.raises(FailedPrecondition, match="start a new backup"):
         rig.ask(backup, len(data))
 
 
@@ -219,7 +219,7 @@ def test_a_store_that_was_closed_meanwhile_is_reported(rig: BackupRig) -> None:
     backup = rig.begin()
     rig.flush()
     rig.store.close()
-    with pytest.raises(FailedPrecondition, match=r"no backup: .*take it again"):
+    with pytest.raises(FailedPrecondition, match=r"cannot create the backup: .*take the snapshot again"):
         rig.fetch(backup)
 
 
@@ -247,7 +247,7 @@ def test_a_store_that_cannot_flush_is_reported(rig: BackupRig) -> None:
     rig.now = BACKUP_IDLE_S
     assert rig.ask(backup) == (0, b"")
     rig.now += 1
-    with pytest.raises(FailedPrecondition, match="takes no changes"):
+    with pytest.raises(FailedPrecondition, match="cannot write to its store"):
         rig.ask(backup)
     rig.flush()
     assert isinstance(rig.store.engine, LmdbEngine)
@@ -261,7 +261,7 @@ def test_a_full_disk_is_reported(rig: BackupRig, monkeypatch: pytest.MonkeyPatch
     backup = decode(rig.backups.begin(is_for_etcd=True))[0]
     monkeypatch.setattr(rig.store.disk, "create", create)
     rig.flush()
-    with pytest.raises(FailedPrecondition, match=r"no backup: .*no space"):
+    with pytest.raises(FailedPrecondition, match=r"cannot create the backup: .*no space"):
         rig.ask(backup)
     assert rig.begin() != backup
 

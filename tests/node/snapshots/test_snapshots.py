@@ -403,7 +403,8 @@ def test_a_disk_that_fills_up_or_fails_during_a_transfer() -> None:
 
 
 @pytest.mark.parametrize(
-    ("term", "applied", "why"), [(6, 0, "its term 6 is over"), (7, 100, "entries up to 100 are applied")]
+    ("term", "applied", "why"),
+    [(6, 0, "was sent in term 6, but this member is already in term"), (7, 100, "entries up to 100 are applied")],
 )
 def test_outdated_snapshot_is_not_fetched(term: int, applied: int, why: str) -> None:
     async def scenario(cluster: PeerCluster) -> None:

@@ -70,7 +70,7 @@ def test_members_with_other_flags_found_nothing() -> None:
         cluster.nursery.start_soon(cluster.start, *NAMES)
         await trio.sleep(5)
         assert not cluster.nodes
-        assert "--initial-cluster-token differ" in why(cluster, "n1")
+        assert "--initial-cluster-token differs" in why(cluster, "n1")
 
     play(scenario, start=())
 
@@ -136,14 +136,16 @@ def test_the_backups_of_one_member_keep_all_from_founding_but_not_from_rejoining
         await cluster.kill("n3")
         await lose(cluster, "n1", "n2")
         await trio.sleep(6)
-        assert "n3 may still have the cluster" in why(cluster, "n1")
+        assert "n3 may still have the cluster's data" in why(cluster, "n1")
         assert "restore" not in why(cluster, "n1")
 
         await lose(cluster, "n3")
         await trio.sleep(6)
         assert not cluster.nodes
-        assert "all members are empty, and it founds no cluster beside its own backup /backups/" in why(cluster, "n1")
-        assert "n1 is empty, but it founds no cluster" in why(cluster, "n2")
+        assert "no member has any data, and it will not create a new cluster while its own backup /backups/" in why(
+            cluster, "n1"
+        )
+        assert "n1 has no data, but it will not create a new cluster" in why(cluster, "n2")
         assert "mount its disk or correct --data-dir. To restore instead" in why(cluster, "n1")
         assert "move its --data-dir aside" in why(cluster, "n1")
 
@@ -179,7 +181,7 @@ def test_a_leader_without_the_setting_replaces_nobody() -> None:
         await lose(cluster, name)
         await trio.sleep(4)
         assert not cluster.nodes[leader].machine.removed
-        assert "if it runs with --auto-rejoin" in why(cluster, name)
+        assert "if the leader runs with --auto-rejoin" in why(cluster, name)
 
     play_on_cluster(scenario)
 
@@ -194,7 +196,7 @@ def test_an_empty_node_at_another_address_replaces_nobody() -> None:
         cluster.nursery.start_soon(cluster.start, "elsewhere")
         await trio.sleep(4)
         assert not cluster.nodes[leader].machine.removed
-        assert "reaches this node at its peer URL" in why(cluster, "elsewhere")
+        assert "can reach this node at its peer URL" in why(cluster, "elsewhere")
 
     play(scenario)
 
@@ -292,6 +294,6 @@ def test_without_the_setting_an_added_member_is_told_to_join_the_existing_cluste
 
 
 def test_a_waiting_node_gives_no_advice_that_loses_data_unawares() -> None:
-    assert _why_not_joined([], ["http://n4:7380"]).endswith("this node, which may then found an empty cluster")
+    assert _why_not_joined([], ["http://n4:7380"]).endswith("this node, which may then create a new, empty cluster")
     founder = Welcome(0, 2, 1, (Member(2, "n2", (), ()),), 2, 1, 1, 0)
-    assert _describe(founder).endswith("if it never gets one, move its --data-dir aside")
+    assert _describe(founder).endswith("if it never finishes, move its --data-dir aside")

@@ -19,10 +19,10 @@ ALONE = tuple(evolve(member, incarnation=0) if member.id != 2 else member for me
 @pytest.mark.parametrize(
     ("cluster_id", "members", "told"),
     [
-        (OLD, MEMBERS, "n2 still run the cluster that this one was made from"),
+        (OLD, MEMBERS, "the original cluster, from which this one was restored or recovered, is still running on n2"),
         (77, MEMBERS, "n2 started before this restored node"),
-        (restored_id(OLD, 1), ALONE, "one restored node is enough, but there is also n2"),
-        (restored_id(OLD, 2000), ALONE, "one restored node is enough, but there is also n2"),
+        (restored_id(OLD, 1), ALONE, "only one node must be restored from the backup, but this node and n2"),
+        (restored_id(OLD, 2000), ALONE, "only one node must be restored from the backup, but this node and n2"),
     ],
 )
 def test_the_reason_for_waiting_describes_the_other_cluster(

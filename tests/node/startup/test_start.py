@@ -17,8 +17,8 @@ from simulators.nodes.site import Report, Site
 from tests.node.cluster_rig import ClusterRig, play_on_cluster
 
 WAITS = {
-    starts.most_disks_are_lost_in_an_outage: ("empty", "every initial member answers as empty"),
-    starts.empty_members_start_first: ("restored", "founded another cluster"),
+    starts.most_disks_are_lost_in_an_outage: ("empty", "every initial member reports that it has no data"),
+    starts.empty_members_start_first: ("restored", "created a separate cluster"),
     starts.old_pair_boots: ("stopped", "has stopped serving"),
 }
 

@@ -162,7 +162,9 @@ def test_a_broken_archive_disk_is_reported_and_does_not_stop_the_node() -> None:
         archiver.writer.close()
         await write(node, 100)
         await trio.sleep(2 * ARCHIVE_INTERVAL_S)
-        assert errors_of(node) == [f"the archive of the log is behind: create {ARCHIVE}: Input/output error"]
+        assert errors_of(node) == [
+            f"the archive of the Raft log is falling behind: create {ARCHIVE}: Input/output error"
+        ]
         archiver.writer.disk = disk
         await trio.sleep(10)
         assert errors_of(node) == []
@@ -184,7 +186,7 @@ def test_an_archive_that_hangs_is_failing_long_before_it_has_a_gap() -> None:
         assert not node.archiver.is_failing
         await trio.sleep(20)
         assert node.archiver.is_failing
-        assert "takes over 60 s; check its disk" in errors_of(node)[0]
+        assert "has been running for more than 60 s; check that disk" in errors_of(node)[0]
 
     play(scenario, SimHost(1, SimSettings(options=OPTIONS)))
 
@@ -226,7 +228,10 @@ def test_an_archive_that_hangs_too_long_gets_a_gap_that_is_reported() -> None:
         (first, *_) = [event["first_index"] for event in host.log.of("archive.entries.missing")]
         last = [event["last_index"] for event in host.log.of("archive.entries.missing")][-1]
         assert archiver.missing == last - first + 1 > 300
-        assert f"to {last}, because its disk has taken nothing for too long: make a backup" in errors_of(node)[0]
+        assert (
+            f"to {last}, because the archive's disk accepted no writes for too long: make a new backup"
+            in errors_of(node)[0]
+        )
         # The log does not wait for it any more.
         assert segments_of(node) < 10
         assert archiver._gap_warning_until > 80_000
@@ -259,7 +264,7 @@ def test_a_member_that_gets_a_snapshot_has_a_gap_that_is_reported() -> None:
         (gap,) = host.log.of("archive.entries.missing")
         assert gap["first_index"] == before[0] + 1
         assert node.archiver.missing == gap["last_index"] - before[0] > 200
-        assert "it got a snapshot instead of them" in errors_of(node)[0]
+        assert "the member received a snapshot instead of these entries" in errors_of(node)[0]
         # What it has after the gap fits the archives of the others.
         others = archived(cluster.hosts[await cluster.leader()])
         chunks = chunks_of(host)
@@ -319,7 +324,10 @@ def test_a_node_with_a_rolled_back_disk_archives_its_new_log(tmp_path: Path) -> 
 
     async def after(host: SimHost, node: Node) -> None:
         await scenario(host, node)
-        assert "because its data directory was rolled back to an older copy: make a backup" in errors_of(node)[0]
+        assert (
+            "because the member's data directory was rolled back to an older copy: make a new backup"
+            in errors_of(node)[0]
+        )
         seen.extend(node.raft.log.slice(node.raft.log.base_index + 1, node.machine.applied_index))
 
     play(after, host)

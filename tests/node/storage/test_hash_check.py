@@ -110,7 +110,7 @@ def test_a_member_that_differs_is_named_until_it_is_replaced_and_the_alarm_disar
         (event,) = cluster.hosts[leader].log.of("state.check.failed")
         assert (event["members"], event["index"], len(event["hashes"])) == ([wrong], comparison.index, 3)
         await until(lambda: all(alarms(cluster, each) == {(wrong, AlarmType.CORRUPT)} for each in cluster.nodes))
-        remedy = f"{name} differs from the others: replace it, then run 'coord alarm disarm'"
+        remedy = f"{name} has different data than the other members: replace it, then run 'coord alarm disarm'"
         for node in cluster.nodes.values():
             assert remedy in str(node.service.health()["data_corruption"])
             assert remedy in node.service.status()["errors"][-1]
@@ -143,7 +143,9 @@ def test_two_members_that_differ_are_both_named_while_the_third_is_down() -> Non
         assert comparison.differ == {cluster.nodes[leader].member_id, cluster.nodes[name].member_id}
         assert comparison.silent == {away_id}
         await until(lambda: len(alarms(cluster, name)) == 2)
-        assert "find out which is right" in str(cluster.nodes[name].service.health()["data_corruption"])
+        assert "find out which member has the correct data" in str(
+            cluster.nodes[name].service.health()["data_corruption"]
+        )
 
     play_on_cluster(scenario)
 

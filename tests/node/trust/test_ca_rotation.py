@@ -103,7 +103,7 @@ def test_a_repeated_request_takes_no_further_step_and_no_client_gets_the_key() -
         rank = list(cas.files["n1"].saved.rank)
         await step(cluster, cas, "n1")
         await until(cas.agree)
-        with pytest.raises(Unavailable, match="just changed"):
+        with pytest.raises(Unavailable, match="changed during this request"):
             await client.request(Method.CA_STEP, rank)
         with pytest.raises(PermissionDenied):
             await client.request(Method.MEMBER_CA, rank)
@@ -141,7 +141,8 @@ def test_a_member_warns_below_version_4_that_its_settings_have_an_old_ca() -> No
         await cluster.client("n1").request(Method.CLUSTER_VERSION, [3])
         await trio.sleep(3)
         assert [node.warnings.get("CA") for node in cluster.nodes.values() if "CA" in node.warnings] == [
-            "release 0.4 would use an old CA: copy the files"
+            "the configured CA files are outdated, so a downgrade to coord 0.4 would use an old CA. To update them, "
+            "run: copy the files"
         ]
 
     play(scenario)
@@ -256,5 +257,5 @@ def test_each_state_is_read_back_from_its_file() -> None:
             state = state.advanced()
         assert state == CaState(3, new.certificates, new.keys)
     for text in ("", first.keys[0], "# coord CA, step 2, cross-signed\n"):
-        with pytest.raises(ValueError, match="it has no"):
+        with pytest.raises(ValueError, match="it does not contain a CA"):
             parse_ca_state(text)

@@ -182,7 +182,7 @@ def test_without_fragments_a_revision_is_one_notification_or_the_watch_is_cancel
         assert [len(note[3]) for note in client.notifications if half in note[1]] == [150]
         ((kind, _, compacted, reason),) = [note for note in client.notifications if whole in note[1]]
         assert (kind, compacted) == (2, 0)
-        assert "create it with `fragment`" in reason
+        assert "create the watch with the option `fragment`" in reason
 
     play(scenario)
 

@@ -79,7 +79,7 @@ def test_a_transaction_that_would_copy_too_much_is_refused(monkeypatch: pytest.M
         for key in keys:
             await client.put(key, bytes(1_000))
         nested = [[int(Op.TXN), [[], [[PUT, copy_of(key)]], []]] for key in keys]
-        with pytest.raises(ResourceExhausted, match=r"ignore_value .* split it"):
+        with pytest.raises(ResourceExhausted, match=r"ignore_value .* split the transaction"):
             await client.write(Op.TXN, [[], nested, []])
         assert node.revision == 5
         await client.write(Op.TXN, [[], nested[:3], []])

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from contextlib import suppress
 
 import pytest
@@ -98,7 +99,10 @@ def test_metrics_show_the_fullest_quota_without_names_and_explain_names_who_was_
         assert "secret" not in render(metrics)
         (incident,) = (await client.incidents()).incidents
         assert incident.kind == "quota_exceeded"
-        assert incident.summary.startswith("The quota of secret/a/ refused writes of a client (")
+        assert re.match(
+            r"Writes by a client \(.* were refused, because they would exceed the quota of secret/a/\. ",
+            incident.summary,
+        )
         assert "The prefix used 90 of 100 bytes. Refusals: 3." in incident.summary
 
     play(scene)
@@ -164,7 +168,7 @@ def test_records_of_failed_items_lock_no_team_out(limit, attempts, monkeypatch, 
 
     is_mended = trio.Event()
     play(scene)
-    assert "uses no attempt: the quota has no room for its record" in caplog.text
+    assert "does not count as an attempt, because the queue's storage quota leaves no room to record it" in caplog.text
 
 
 def test_an_item_that_kills_its_worker_is_set_aside_also_without_room_for_its_record(monkeypatch):

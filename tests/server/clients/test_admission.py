@@ -42,7 +42,7 @@ def test_an_operator_gets_in_beside_a_leak_at_its_own_address(monkeypatch: pytes
                 return link
 
             leaked = await enter("app")
-            with pytest.raises(LinkClosed, match="keeps the last for other addresses"):
+            with pytest.raises(LinkClosed, match="reserves the last ones for clients at other addresses"):
                 await enter("app")
             first = await enter("coord[1]@host")
             assert [one.name for one, _ in made.listener.connected.opened()] == ["app", "coord[1]@host"]

@@ -69,13 +69,13 @@ def test_members_register_their_keys_after_an_upgrade_and_nobody_replaces_one() 
         with pytest.raises(FailedPrecondition, match="upgrade finish"):
             await client.request(Method.REQUIRE_KEYS, [])
         await client.request(Method.CLUSTER_VERSION, [REGISTERED_KEYS.since])
-        with pytest.raises(FailedPrecondition, match="no key is registered yet"):
+        with pytest.raises(FailedPrecondition, match="no host key is registered yet"):
             await client.request(Method.REQUIRE_KEYS, [])
         await until(lambda: registered(cluster))
-        with pytest.raises(FailedPrecondition, match="n2 has another key"):
+        with pytest.raises(FailedPrecondition, match="n2 already has a different host key"):
             await client.request(Method.MEMBER_KEY, [ids[1], STRANGER])
         (new, *_), _ = await client.request(Method.MEMBER_ADD, [[peer_url("n4")], True])
-        with pytest.raises(FailedPrecondition, match="the key of n2"):
+        with pytest.raises(FailedPrecondition, match="this host key is already registered for n2"):
             await client.request(Method.MEMBER_KEY, [new, key_of("n2")])
         with pytest.raises(InvalidArgument):
             await client.request(Method.MEMBER_KEY, [new, b"short"])

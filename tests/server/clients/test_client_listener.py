@@ -200,7 +200,7 @@ def test_connections_are_bounded_and_health_checks_are_still_answered() -> None:
         async with served(connections_max=1) as made, await made.connect() as first:
             await first.recv()
             async with await made.connect_as("app[1]@host") as refused:
-                with pytest.raises(LinkClosed, match="too many connections: this member takes 1"):
+                with pytest.raises(LinkClosed, match="too many connections: this member accepts at most 1"):
                     await refused.recv()
             assert made.log.of("client.connection.refused")[0]["status"] == 503
             assert made.metrics.client_refused_total == 1

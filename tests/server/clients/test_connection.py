@@ -139,7 +139,7 @@ async def test_id_that_is_still_open_is_refused(rig: ConnectionRig) -> None:
     for again in (get(b"b", 5), put(b"b", b"2", 5)):
         [[request_id, _, _, error]] = await rig.replies(again)
         assert request_id == 0
-        assert "request id 5 is already open" in error[1]
+        assert "request id 5 is already in use" in error[1]
     assert b"b" not in rig.node.data
     rig.node.answer_all()
     assert decode(await rig.client.recv())[5][0][0] == 5
@@ -154,7 +154,10 @@ async def test_a_reply_to_a_run_of_ids_closes_them_all(rig: ConnectionRig) -> No
     run = writes_frame([(place, 0) for place in range(5, 8)], writes)
     rig.client.send(run)
     [[request_id, _, _, error]] = await rig.replies(writes_frame([(7, 0)], writes[:1]))
-    assert (request_id, error[1]) == (0, "coord: request id 7 is already open")
+    assert (request_id, error[1]) == (
+        0,
+        "coord: request id 7 is already in use by a pending request on this connection",
+    )
     sink = rig.node.sinks[0]
     sink.reply(reply_run(range(5, 8), 2))
     rig.node.waiting.clear()
@@ -171,7 +174,7 @@ async def test_id_that_is_twice_in_one_message_is_refused(rig: ConnectionRig) ->
     twice = encode([2, 0, 0, [[5, 0], [5, 0]], encode([write, write])])
     [[request_id, _, _, error]] = await rig.replies(twice)
     assert request_id == 0
-    assert "request id 5 is already open" in error[1]
+    assert "request id 5 is already in use" in error[1]
     assert rig.node.data == {}
 
 

@@ -157,7 +157,7 @@ def test_too_many_ids_get_one_answer(kind: str) -> None:
     message = decode_message(encode([1, [None] * count] if kind == "requests" else [2, 0, 0, [[1, 0]] * count, b""]))
     assert isinstance(message, Refused)
     assert not message.ids
-    assert f"not {count}: split it" in message.error.text
+    assert f"but this one has {count}: split it" in message.error.text
 
 
 def test_a_map_with_colliding_key_hashes_is_not_built() -> None:
@@ -188,7 +188,7 @@ def test_calls_at_a_follower_never_make_a_frame_that_the_leader_refuses() -> Non
     calls: list[PeerMessage] = [Call(1, 2, number, Method.LEASE_KEEP_ALIVE, 0, arguments, "") for number in (1, 2)]
     assert [call for frame in _frames(calls) for call in decode_frame(encode_frame(frame))] == calls
     for wrong in ([[1] * (CBOR_ITEMS_MAX - 10)], [[{}]]):
-        with pytest.raises(InvalidArgument, match="cannot be passed to the leader"):
+        with pytest.raises(InvalidArgument, match="cannot be forwarded to the leader"):
             check_call(wrong)
 
 

@@ -151,7 +151,7 @@ def test_dial_says_what_is_wrong() -> None:
             with pytest.raises(LinkFailed) as failed:
                 await network.dial(str(one.url))
             assert failed.value.is_refused
-            with pytest.raises(LinkFailed, match="no URL of a member"):
+            with pytest.raises(LinkFailed, match="not a valid peer URL"):
                 await network.dial("nonsense")
 
     trio.run(main)

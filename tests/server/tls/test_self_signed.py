@@ -90,7 +90,7 @@ def test_without_cryptography_a_node_says_what_to_install(tmp_path: Path, monkey
         monkeypatch.delitem(sys.modules, name)
     monkeypatch.setitem(sys.modules, "cryptography", None)
     with pytest.raises(
-        ConfigError, match=r"cannot make its certificate: .* needs? the package cryptography.*pip install"
+        ConfigError, match=r"cannot make its certificate: .* needs? the Python package cryptography.*pip install"
     ):
         make_certificate(tmp_path, ["127.0.0.1"], 365)
 

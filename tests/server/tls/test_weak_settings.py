@@ -52,11 +52,11 @@ def test_an_unfinished_migration_is_checked_every_hour(tmp_path: Path) -> None:
         reasons = reminders(evolve(config, peer_tls=setting), hours=2.5)
         assert [f"--peer-tls={setting}" in reason for reason in reasons] == [True] * 3
     (reason,) = reminders(evolve(config, listen_client_urls=(Url("n1.example", 7379),)))
-    assert reason.startswith("http://n1.example:7379 takes clients without TLS too")
+    assert reason.startswith("http://n1.example:7379 also accepts clients without TLS")
 
 
 def test_a_wildcard_is_logged_if_it_matches_several_members(tmp_path: Path) -> None:
     config = with_certificate(tmp_path, "*.one.example")
     assert reminders(config, "n1.one.example", "n2.other.example") == []
     (reason,) = reminders(config, "n1.one.example", "n2.one.example")
-    assert reason.startswith("a certificate for *.one.example passes for several members")
+    assert reason.startswith("a certificate for *.one.example is valid for several members")

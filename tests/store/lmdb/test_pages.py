@@ -71,7 +71,7 @@ def test_pages_allocated_and_freed_by_one_commit_may_be_missing(open_lmdb: Open,
     sizes = range(len(data) // page_bytes + 1)
     pages = bisect_left(sizes, True, key=lambda pages: is_whole(data[: pages * page_bytes], page_bytes))
     path.write_bytes(data[: (pages - 1) * page_bytes])
-    with pytest.raises(DamageError, match=f"its last commit refers to page {pages - 1};"):
+    with pytest.raises(DamageError, match=f"its last commit refers to page {pages - 1}, which is beyond"):
         open_lmdb()
     path.write_bytes(data[: pages * page_bytes])
     store = open_lmdb()
@@ -119,7 +119,7 @@ def test_a_cycle_of_pages_is_detected(open_lmdb: Open, directory: Path) -> None:
     for start in branches:
         node = start + int.from_bytes(data[start + 16 : start + 18], "little")
         changed[node : node + 6] = (start // page_bytes).to_bytes(6, "little")
-    with pytest.raises(MalformedPage, match="in a circle"):
+    with pytest.raises(MalformedPage, match="in a cycle"):
         check_pages(bytes(changed), page_bytes)
 
 
@@ -129,5 +129,5 @@ def test_a_misplaced_page_is_detected(open_lmdb: Open, directory: Path) -> None:
     changed = bytearray(data)
     for start, other in zip(leaves, reversed(leaves), strict=True):
         changed[start : start + page_bytes] = data[other : other + page_bytes]
-    with pytest.raises(MalformedPage, match="is damaged"):
+    with pytest.raises(MalformedPage, match="is corrupt"):
         check_pages(bytes(changed), page_bytes)

@@ -106,10 +106,10 @@ def test_resume(tmp_path: Path, watch: Callable[[Path], list[set[str]]], monkeyp
     monkeypatch.setattr(resume, "ANSWER_TIMEOUT_S", 0)
     (path / LOCK_NAME).unlink()
     seen = watch(path)
-    with pytest.raises(DataDirError, match="does not run"):
+    with pytest.raises(DataDirError, match="is not running"):
         resume.resume_cluster(path, 1, is_forced=False)
     lock = RealDisk().lock(path / LOCK_NAME)
-    with pytest.raises(DataDirError, match="does not answer"):
+    with pytest.raises(DataDirError, match="did not respond"):
         resume.resume_cluster(path, 1, is_forced=False)
     lock.release()
     assert seen

@@ -29,7 +29,7 @@ FLOOR = (NOW_S - 1_767_225_600) * 10**5
         (INIT_FROM, FLOOR - 1, NOW_S, FLOOR, ""),
         (BY_HAND, FLOOR, NOW_S, FLOOR + JUMP, "Check the clock"),
         (INIT_FROM, 7, 0, 7 + 4 * JUMP, "Check the clock"),
-        (BY_HAND, 10**14, NOW_S, NOW_S * 10**6, "as that of the data has"),
+        (BY_HAND, 10**14, NOW_S, NOW_S * 10**6, "like the revision of the data"),
         (ETCD_RUNBOOK, 7, NOW_S, 7 + JUMP, ""),
         (ETCD_RUNBOOK, 7, 0, 7 + JUMP, ""),
         (Policy(bump=8 * JUMP), 7, NOW_S, FLOOR, ""),
@@ -37,8 +37,8 @@ FLOOR = (NOW_S - 1_767_225_600) * 10**5
         (Policy(bump=3 * JUMP), FLOOR - JUMP, NOW_S, FLOOR + 2 * JUMP, " 20000 s ahead"),
         (Policy(found=FLOOR - 1), 7, NOW_S, FLOOR, ""),
         (Policy(found=FLOOR + 5, found_in="there"), 7, NOW_S, FLOOR + 5 + JUMP, "revision of there"),
-        (Policy(found=10**14, found_in="there"), 7, NOW_S, NOW_S * 10**6, "as that of there has"),
-        (Policy(has_long_revisions=True), 7, NOW_S, NOW_S * 10**6, "needs --long-revisions"),
+        (Policy(found=10**14, found_in="there"), 7, NOW_S, NOW_S * 10**6, "like the revision of there"),
+        (Policy(has_long_revisions=True), 7, NOW_S, NOW_S * 10**6, "pass --long-revisions"),
     ],
 )
 def test_the_revision_and_its_warning(policy: Policy, old: int, now_s: int, revision: int, warning: str) -> None:
@@ -49,14 +49,14 @@ def test_the_revision_and_its_warning(policy: Policy, old: int, now_s: int, revi
 def test_a_revision_beyond_every_clock_gets_both_warnings() -> None:
     assert BY_HAND.revision_after(2**60, NOW_S) == 2**60 + JUMP
     is_long, is_ahead = BY_HAND.revision_warnings(2**60, NOW_S)
-    assert "needs --long-revisions" in is_long
+    assert "pass --long-revisions" in is_long
     assert "Check the clock" in is_ahead
 
 
 def test_no_bump_leads_to_revisions_that_floats_round() -> None:
     policy = Policy(bump=BUMPED_REVISION_MAX - FLOOR)
     assert policy.revision_after(FLOOR, NOW_S) < 2**53
-    with pytest.raises(NodeError, match="lower it"):
+    with pytest.raises(NodeError, match="use a smaller value"):
         policy.revision_after(FLOOR + 1, NOW_S)
 
 

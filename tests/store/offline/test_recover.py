@@ -97,7 +97,9 @@ def test_a_store_of_the_first_release_is_read(tmp_path: Path) -> None:
 
 def test_a_removed_member_cannot_be_recovered(tmp_path: Path) -> None:
     make_directory(tmp_path / "data", members=OTHERS)
-    with pytest.raises(DataDirError, match="a member that its cluster has removed: take that of another member"):
+    with pytest.raises(
+        DataDirError, match="a member that was removed from its cluster: use the data directory of a different member"
+    ):
         recovered(tmp_path / "data")
 
 

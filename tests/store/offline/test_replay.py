@@ -248,7 +248,10 @@ def refusal(file: Path, files: Path, moment: RestorePoint, work: Path) -> str:
 
 def test_another_member_fills_a_gap(history: History, made: tuple[Path, Path], tmp_path: Path) -> None:
     files = archive(history, tmp_path / "archive", (1, 7), (13, END))
-    message = "the archive in DIR lacks the entries 8 to 12 of the log. Possible is --at {}, the state of {}; or add"
+    message = (
+        "the archive in DIR is missing log entries 8 to 12. You can restore up to --at {} (the state at {}); "
+        "to get further, add"
+    )
     time = "2027-01-15 08:00:06Z"
     for moment in (
         RestorePoint(),
@@ -271,8 +274,8 @@ def test_damage_is_named_if_no_other_member_has_the_entries(
     data[-30] ^= 1
     file.write_bytes(data)
     message = refusal(made[0], files, RestorePoint(), tmp_path / "1")
-    assert "lacks the entries 9 to 9 of the log" in message
-    assert f"({file.name} is of no use from offset " in message.replace("DIR/", "")
+    assert "is missing log entries 9 to 9 (" in message
+    assert f"(the archive file {file.name} is corrupt from offset " in message.replace("DIR/", "")
     archive(history, files, (9, 9), member=8)
     assert moved(made[0], files, RestorePoint(), tmp_path / "2").damage == ""
     # At the end of the archive, nobody knows how much is missing.
@@ -280,13 +283,16 @@ def test_damage_is_named_if_no_other_member_has_the_entries(
     last.write_bytes(last.read_bytes()[:-1])
     reached = moved(made[0], files, RestorePoint(), tmp_path / "3")
     assert reached.revision < history.revisions[END]
-    assert reached.damage.endswith("what is there is cut off")
+    assert reached.damage.endswith("the chunk at that offset is truncated")
 
 
 def test_an_unreachable_restore_point_is_refused_with_a_reachable_one(
     history: History, made: tuple[Path, Path], tmp_path: Path
 ) -> None:
-    end = f"Possible is --at {history.revisions[END]}, the state of 2027-01-15 08:00:20Z; or add later files"
+    end = (
+        f"You can restore up to --at {history.revisions[END]} (the state at 2027-01-15 08:00:20Z); "
+        "to get further, add later archive files"
+    )
     assert (
         refusal(*made, RestorePoint(revision=999), tmp_path / "1")
         == f"the archive in DIR ends before revision 999. {end}"
@@ -294,11 +300,11 @@ def test_an_unreachable_restore_point_is_refused_with_a_reachable_one(
     later = RestorePoint(time_ms=history.times[END] + 60_000)
     assert refusal(*made, later, tmp_path / "2") == f"the archive in DIR ends before 2027-01-15 08:01:20Z. {end}"
     assert refusal(*made, RestorePoint(revision=1), tmp_path / "3") == (
-        f"the backup has revision {history.revisions[4]} already: for revision 1, take an older backup"
+        f"the backup is already at revision {history.revisions[4]}: to restore revision 1, use an older backup"
     )
     for number, files in enumerate((made[1], archive(history, tmp_path / "archive", (5, END)))):
         message = refusal(made[0], files, RestorePoint(time_ms=history.times[3] + 500), tmp_path / f"4{number}")
-        assert message == "the backup is from after 2027-01-15 08:00:02.500Z: take an older backup"
+        assert message == "the backup was taken after 2027-01-15 08:00:02.500Z: use an older backup"
 
 
 @pytest.mark.parametrize("terms", [0, 1])
@@ -314,7 +320,7 @@ def test_entries_of_a_diverged_log_are_not_replayed(
     files = archive(other, tmp_path / "archive", (9, 22))
     archive(history, files, (1, 8))
     message = refusal(made[0], files, RestorePoint(), tmp_path / "1")
-    assert "lacks the entries 9 to" in message
+    assert "is missing log entries 9 to" in message
 
 
 def test_files_of_another_cluster_do_not_count(history: History, made: tuple[Path, Path], tmp_path: Path) -> None:
@@ -322,7 +328,7 @@ def test_files_of_another_cluster_do_not_count(history: History, made: tuple[Pat
     chunk = EntryChunk(history.times[END], 1, (1, 0), history.entries[4:])
     ArchiveWriter(RealDisk(), files).write(Origin(CLUSTER + 1, 7), chunk)
     message = refusal(made[0], files, RestorePoint(revision=20), tmp_path / "1")
-    assert message.startswith("the archive in DIR has no files of the cluster that the backup is from")
+    assert message.startswith("the archive in DIR has no files from the cluster that the backup was taken from")
 
 
 def test_a_revision_that_a_resume_has_skipped_is_refused(tmp_path: Path) -> None:
@@ -335,5 +341,5 @@ def test_a_revision_that_a_resume_has_skipped_is_refused(tmp_path: Path) -> None
     history.put(b"b")
     files = archive(history, tmp_path / "archive", (1, len(history.entries)))
     assert moved(file, files, RestorePoint(revision=11), tmp_path / "after").revision == 11
-    with pytest.raises(NodeError, match=r"skipped revision 5.* use --at 2, or a later revision from 10 on"):
+    with pytest.raises(NodeError, match=r"revision 5 .* skipped it.* use --at 2, or revision 10 or later"):
         moved(file, files, RestorePoint(revision=5), tmp_path / "within")

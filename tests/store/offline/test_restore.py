@@ -162,7 +162,9 @@ def test_a_damaged_file_leaves_nothing(made: tuple[Path, Rig], tmp_path: Path) -
     data = made[0].read_bytes()
     (tmp_path / "cut").write_bytes(data[:-1])
     (tmp_path / "data").mkdir()
-    with pytest.raises(DamageError, match="cut is not a complete snapshot: it ends within a chunk at offset"):
+    with pytest.raises(
+        DamageError, match="cut is not a complete snapshot: it is truncated in the middle of the chunk at offset"
+    ):
         restored(tmp_path / "cut", tmp_path / "data")
     assert sorted(path.name for path in tmp_path.rglob("*")) == ["cut", "data"]
 
@@ -203,7 +205,7 @@ def test_a_backup_of_a_later_version_is_refused(made: tuple[Path, Rig], monkeypa
     monkeypatch.setattr("coord.store.snapshot.contents.NEWEST", 1)
     with (
         made[0].open("rb") as file,
-        pytest.raises(DataDirError, match=r"coord [0-9.]+ only knows 1: use coord 0\.10 or later"),
+        pytest.raises(DataDirError, match=r"coord [0-9.]+ supports only versions up to 1: use coord 0\.10 or later"),
     ):
         inspect(file.read, "file")
 

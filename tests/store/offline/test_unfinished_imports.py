@@ -91,7 +91,7 @@ def test_a_restore_point_keeps_the_part_of_an_import_that_was_written_by_then(
 
 @pytest.mark.parametrize(
     ("end", "keys", "note"),
-    [(OPEN, BEFORE[:2], ""), (COMMITTED, BEFORE, "is left out"), (BEGUN, STATES[-1], "writes the rest")],
+    [(OPEN, BEFORE[:2], ""), (COMMITTED, BEFORE, "so it was dropped"), (BEGUN, STATES[-1], "applies the rest")],
 )
 def test_a_backup_and_a_recovery_leave_nothing_or_all_and_say_which(
     history: History, tmp_path: Path, end: int, keys: list[bytes], note: str

@@ -267,7 +267,9 @@ def test_a_newer_snapshot_is_refused_with_what_to_do(monkeypatch: pytest.MonkeyP
     monkeypatch.setattr(snapshot, "SNAPSHOT_FORMAT", 2)
     disk, path, _ = small_snapshot()
     monkeypatch.undo()
-    with pytest.raises(DataDirError, match=r"snapshot format 2, but this release only knows 1: upgrade"):
+    with pytest.raises(
+        DataDirError, match=r"snapshot format 2, but this release supports only formats up to 1: upgrade"
+    ):
         read_snapshot(disk, path)
 
 
@@ -290,7 +292,7 @@ def test_a_snapshot_that_is_not_the_one_expected_is_refused(medium: Medium) -> N
     for index, term in ((6, job.term), (5, job.term + 1)):
         work = store.install_job(path, index, term)
         assert work is not None
-        with pytest.raises(DamageError, match="is a snapshot at index 5 of term 2, not at"):
+        with pytest.raises(DamageError, match="is a snapshot at index 5 of term 2, but was expected to be at"):
             work.run()
     assert store.is_empty
 
@@ -438,7 +440,7 @@ def test_unfinished_and_old_files_are_cleaned_away(tmp_path: Path) -> None:
 
 
 def test_a_job_that_has_not_run_has_no_index(store: Store) -> None:
-    with pytest.raises(RuntimeError, match="not written yet"):
+    with pytest.raises(RuntimeError, match="has not been written yet"):
         _ = store.snapshot_job(Path("/data")).index
 
 

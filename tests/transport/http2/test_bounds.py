@@ -172,10 +172,10 @@ def ping(_: int) -> bytes:
 
 IDLE: dict[str, tuple[Callable[[int], bytes], str]] = {
     "pings": (ping, "too_many_pings"),
-    "settings": (lambda _: frame(SETTINGS, 0, 0), "too many settings"),
+    "settings": (lambda _: frame(SETTINGS, 0, 0), "too many SETTINGS frames"),
     "empty data": (lambda _: frame(DATA, 0, 1), "too many empty frames"),
     "padding": (lambda _: frame(DATA, 8, 1, b"\x03abc"), "too many empty frames"),
-    "priorities": (lambda _: frame(PRIORITY, 0, 1, bytes(5)), "too many priorities"),
+    "priorities": (lambda _: frame(PRIORITY, 0, 1, bytes(5)), "too many PRIORITY frames"),
     "unknown frames": (lambda _: frame(0x77, 0, 1), "too many unknown frames"),
 }
 
@@ -315,7 +315,7 @@ def test_message_that_is_cut_by_the_end_of_its_stream_is_refused() -> None:
     stream = client.call(end=False)
     client.send(stream, prefixed(b"whole") + prefixed(b"cut")[:-1], end=True)
     assert client.exchange()[1:] == [Message(stream, b"whole"), Cancelled(stream)]
-    assert client.answers[stream].status == ("13", "the last message is cut")
+    assert client.answers[stream].status == ("13", "the client closed the stream in the middle of a gRPC message")
 
 
 @pytest.mark.parametrize("late", [frame(DATA, 0, 1, b"x"), call_frame(1, 5, b"")], ids=["data", "trailers"])

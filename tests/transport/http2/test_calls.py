@@ -321,6 +321,6 @@ def test_after_goaway_open_streams_are_served_and_new_ones_are_not() -> None:
 
 def test_broken_connection_ends_once_and_says_why() -> None:
     server = Http2Server()
-    assert server.receive(b"GET / HTTP/1.1\r\n") == [Ended("this is not HTTP/2")]
-    assert b"this is not HTTP/2" in b"".join(server.data_to_send())
+    assert server.receive(b"GET / HTTP/1.1\r\n") == [Ended("the client did not send the HTTP/2 connection preface")]
+    assert b"the client did not send the HTTP/2 connection preface" in b"".join(server.data_to_send())
     assert server.receive(b"more") == []

@@ -161,7 +161,9 @@ class Fault:
 
 NOW = datetime.now(UTC)
 FAULTS = {
-    "expired": Fault("has expired: renew it", "has expired: renew it there", not_after=NOW - timedelta(days=1)),
+    "expired": Fault(
+        "has expired: renew it", "has expired: renew it on the other side", not_after=NOW - timedelta(days=1)
+    ),
     "not yet valid": Fault(
         "it is not valid yet", "is not valid yet: compare the clocks", not_before=NOW + timedelta(days=1)
     ),
@@ -222,9 +224,9 @@ def test_both_sides_say_what_is_wrong_with_a_certificate(name: str, is_of_server
 
 def test_a_name_that_the_certificate_lacks_is_reported(contexts: tuple[ssl.SSLContext, ssl.SSLContext]) -> None:
     server, client = handshake_errors(*contexts, host="10.0.0.1")
-    assert "lacks the name that was called" in server
+    assert "is not for the host name that it connected to" in server
     # A program in Go sends the same alert if it has the wrong CA file, which is more common.
-    assert server.index("does not trust the CA") < server.index("lacks the name")
+    assert server.index("does not trust the CA") < server.index("is not for the host name")
     assert client.startswith("the certificate of the other side is not for 10.0.0.1: ")
 
 

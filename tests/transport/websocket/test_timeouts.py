@@ -164,7 +164,7 @@ def test_message_that_follows_a_whole_one_must_be_completed_in_time_too() -> Non
             assert not ends
             await pass_time(clock, MESSAGE_COMPLETE_TIMEOUT_S + 1)
             await wait_all_tasks_blocked()
-            assert "was not completed" in ends[0].reason
+            assert "a partly received message has made almost no progress" in ends[0].reason
         link.abort()
         raw.close()
 

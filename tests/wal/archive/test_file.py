@@ -51,7 +51,7 @@ def test_each_truncation_keeps_the_earlier_chunks_and_reports_its_offset() -> No
 
 
 def cut_at(offset: int) -> str:
-    return f"a.archive is of no use from offset {offset} on: what is there is cut off"
+    return f"the archive file a.archive is corrupt from offset {offset} on: the chunk at that offset is truncated"
 
 
 def test_each_changed_byte_is_found() -> None:
@@ -59,7 +59,9 @@ def test_each_changed_byte_is_found() -> None:
         changed = bytearray(WHOLE)
         changed[place] ^= 0x10
         if place < len(HEAD):
-            with pytest.raises(DamageError, match=r"a\.archive (does not begin|is of no use from offset 15)"):
+            with pytest.raises(
+                DamageError, match=r"a\.archive (is not a coord archive file|is corrupt from offset 15)"
+            ):
                 read(bytes(changed))
             continue
         _, found, error = read(bytes(changed))
@@ -71,7 +73,7 @@ def test_each_changed_byte_is_found() -> None:
 def test_earlier_entries_behind_later_ones_are_damage() -> None:
     _, found, error = read(HEAD + encode_chunk(SECOND) + encode_chunk(FIRST))
     assert found == [SECOND]
-    assert error.endswith("malformed: earlier entries follow later ones")
+    assert error.endswith("malformed: its log entries are out of order")
 
 
 @pytest.mark.parametrize(
@@ -86,16 +88,18 @@ def test_earlier_entries_behind_later_ones_are_damage() -> None:
     ],
 )
 def test_a_wrong_chunk_with_a_right_checksum_is_damage(payload: bytes) -> None:
-    assert f"from offset {len(HEAD)} on: what is there is malformed" in read(HEAD + _frame(payload))[2]
+    assert f"from offset {len(HEAD)} on: the chunk at that offset is malformed" in read(HEAD + _frame(payload))[2]
 
 
 def test_foreign_files_and_later_formats_get_different_errors() -> None:
-    for data, why in ((b"", "is empty"), (b"coord-snapshot\r\n" * 9, "does not begin like an archive file")):
+    for data, why in ((b"", "is empty"), (b"coord-snapshot\r\n" * 9, "is not a coord archive file")):
         with pytest.raises(DamageError, match=f"a.archive {why}"):
             read(data)
-    with pytest.raises(DataDirError, match=r"a.archive has archive format 2, but this release only knows 1: upgrade"):
+    with pytest.raises(
+        DataDirError, match=r"a.archive has archive format 2, but this release supports only formats up to 1: upgrade"
+    ):
         read(MAGIC + _frame(encode(["head", 2, 1, 1, "new"])))
-    with pytest.raises(DamageError, match=r"offset 15 on: what is there is no head"):
+    with pytest.raises(DamageError, match=r"offset 15 on: the chunk at that offset is not a valid file header"):
         read(MAGIC + _frame(encode(["tail", 1, 1, 1])))
-    with pytest.raises(DamageError, match=r"offset 15 on: what is there is no head"):
+    with pytest.raises(DamageError, match=r"offset 15 on: the chunk at that offset is not a valid file header"):
         read(MAGIC)
