@@ -133,8 +133,8 @@ def test_coord_dev_tells_the_end_of_a_condition_in_words() -> None:
     rig.wait(6)
     rig.log.end_conditions()
     assert [format_event(line, "", {"2": "n2"}, False)[13:].strip() for line in rig.lines()[2:]] == [
-        "wal.sync.slow is over: it came 2 times in 6.0 s, for up to 1.5 s  log.condition.ended term=0",
-        "peer.link.failed (n2) ends with the process: it came once  log.condition.ended term=0",
+        "wal.sync.slow is over: it occurred 2 times in 6.0 s, for up to 1.5 s  log.condition.ended term=0",
+        "peer.link.failed (n2) ends with the process: it occurred once  log.condition.ended term=0",
     ]
 
 

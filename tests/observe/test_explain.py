@@ -92,7 +92,7 @@ def test_the_stall_of_an_earlier_leader_adds_nothing_to_the_next_pause() -> None
 def test_a_slow_disk_is_told_with_its_cost_in_any_order_twice_and_with_skewed_clocks(ahead_s: float) -> None:
     (incident,) = explain(slow_leader(ahead_s)[::-1] * 2)
     assert incident.summary == (
-        "n1's disk took 2.3 s for one sync. n2 took over from n1 (term 7). Writes paused for 1.1 s."
+        "n1's disk took 2.3 s for one sync. n2 took over from n1 as leader (term 7). Writes paused for 1.1 s."
     )
     assert (incident.kind, incident.node, incident.advice) == ("slow_disk", "n1", "Check the disk of n1.")
     assert [one["says"] for one in incident.evidence][2:5] == [
@@ -105,7 +105,7 @@ def test_a_slow_disk_is_told_with_its_cost_in_any_order_twice_and_with_skewed_cl
 def test_a_new_leader_without_a_cause_is_not_guessed_at() -> None:
     lines = [*slow_leader()[:4], line(9, "n2", "raft.leader.lost", leader="a"), slow_leader()[8]]
     (incident,) = explain(lines)
-    assert (incident.kind, incident.summary) == ("unknown", "n2 took over from n1 (term 7). Cause unknown.")
+    assert (incident.kind, incident.summary) == ("unknown", "n2 took over from n1 as leader (term 7). Cause unknown.")
 
 
 def test_a_port_that_refuses_is_no_death_if_the_same_process_answers_again() -> None:
@@ -189,7 +189,7 @@ def test_a_lock_narrows_to_its_loss_and_the_outage_that_caused_it() -> None:
     assert (outage.kind, loss.kind) == ("quorum_lost", "lock_lost")
     assert "The cluster was unavailable" in loss.summary
     (loss,) = explain(lines, lock="mail")
-    assert "nothing recorded shows why" in loss.summary
+    assert "the logs do not show why" in loss.summary
     assert [one.kind for one in explain(lines, since_s=1090)] == ["lock_lost"]
 
 
@@ -209,7 +209,8 @@ def test_a_leader_that_keeps_its_term_through_a_pause_was_away(voters: list[str]
 
 
 @pytest.mark.parametrize(
-    ("logged", "says"), [(["n1", "n2"], "shows why."), (["n1"], "shows why. Lines of n2 from that time are missing.")]
+    ("logged", "says"),
+    [(["n1", "n2"], "do not show why."), (["n1"], "do not show why. Log lines of n2 from that time are missing.")],
 )
 def test_a_user_may_have_been_refused_by_a_member_without_a_log(logged: list[str], says: str) -> None:
     expired = {"ttl_s": 5, "silent_ms": 5000, "user": "ann", "locks": ["mail"], "counted_from": "renewal"}
@@ -256,7 +257,7 @@ def test_the_length_of_a_downtime_that_nobody_saw_is_not_guessed_at() -> None:
         line(911, "n1", "lease.holder.expired", term=7, **expired),
     ]
     death, loss = explain(lines)
-    assert "No log shows when it ended" in death.summary
+    assert "No log shows when it went down" in death.summary
     assert "Writes paused for at least 1.0 s." in death.summary
     for one in (loss, *explain(lines[2:])):
         assert (one.facts.cause.why, one.facts.cause.lacking) == ("unknown", ("n1",))
@@ -280,7 +281,7 @@ def test_the_handover_of_a_stopped_leader_is_told_without_its_log() -> None:
         line(10.04, "n2", "peer.process.gone", name="n1", term=7),
     ]
     (stop,) = explain(lines)
-    assert stop.summary.endswith("n2 took over from n1 (term 7). Writes paused for 10 ms.")
+    assert stop.summary.endswith("n2 took over from n1 as leader (term 7). Writes paused for 10 ms.")
 
 
 def test_locks_that_a_mass_expiry_does_not_name_are_counted_and_noted() -> None:
@@ -290,7 +291,7 @@ def test_locks_that_a_mass_expiry_does_not_name_are_counted_and_noted() -> None:
     explainer = Explainer(lock="job899")
     explainer.feed(mass)
     assert explainer.incidents() == []
-    assert "more locks than the log names" in explainer.unseen[0]
+    assert "more locks than its log line lists" in explainer.unseen[0]
 
 
 @pytest.mark.parametrize("wrong", [None, "x\n", -1, 1e308, 10**30, float("nan"), True, [[1], "a"], {"a": 1}])
@@ -340,7 +341,7 @@ def test_an_overload_names_the_client_that_took_the_time_and_no_victim_also_besi
     ]
     (incident,) = (one for one in explain(lines) if one.kind == "overload")
     assert incident.summary == (
-        "n1 had more work than time, with 80 requests a second. The costliest requests came from the user ops "
-        "(dashboard), and took 80 % of the time of n1 (range of pods/)."
+        "n1 could not keep up with the load (80 requests per second). The most expensive requests came from the user "
+        "ops (dashboard), and took 80 % of the time of n1 (range of pods/)."
     )
     assert incident.ended_s is None

@@ -34,7 +34,8 @@ def test_the_length_of_a_blackout(fields, is_power_cut):
     ((began_s, summary),) = told(story, "quorum_lost")
     assert began_s == 100.5
     assert summary.startswith("All voters were down at once. The cluster was down for at most 62.5 s.")
-    assert ("The hosts of n1, n2 and n3 booted meanwhile, as after a power cut." in summary) == is_power_cut
+    rebooted = "The hosts of n1, n2 and n3 rebooted during that time, which suggests a power failure."
+    assert (rebooted in summary) == is_power_cut
     assert [began_s for began_s, _ in told(story, "member_died")] == [100, 100.5, 101]
 
 
@@ -47,7 +48,9 @@ def test_times_of_last_life_must_overlap_by_more_than_their_error(down_s, fields
     assert len(told(story, "quorum_lost")) == count
 
 
-@pytest.mark.parametrize(("dead", "says"), [(["n2"], []), (["n1", "n2"], ["Too few voters ran without n1 and n2"])])
+@pytest.mark.parametrize(
+    ("dead", "says"), [(["n2"], []), (["n1", "n2"], ["With n1 and n2 down, too few voters were running for a quorum"])]
+)
 def test_only_a_majority_costs_the_quorum(dead, says):
     story = Story(3)
     for name in dead:
@@ -59,13 +62,13 @@ def test_only_a_majority_costs_the_quorum(dead, says):
 @pytest.mark.parametrize(
     ("fields", "later_s", "says"),
     [
-        ({}, 0, "died without a shutdown. It was back within 60.0 s."),
-        ({}, 104, "died without a shutdown. It was back within 56.0 s."),
-        ({"uptime_ms": 20_000}, 0, "Its host has booted since."),
-        ({"state": "stopping"}, 0, "was stopped in order. It was back within 60.0 s."),
-        ({}, 120, "No log shows when it ended"),
-        ({"cluster_id": "c0"}, 0, "No log shows when it ended"),
-        ({"boot": 3}, 0, "No log shows when it ended"),
+        ({}, 0, "died without a clean shutdown. It was back within 60.0 s."),
+        ({}, 104, "died without a clean shutdown. It was back within 56.0 s."),
+        ({"uptime_ms": 20_000}, 0, "Its host has rebooted since."),
+        ({"state": "stopping"}, 0, "was shut down cleanly. It was back within 60.0 s."),
+        ({}, 120, "No log shows when it went down"),
+        ({"cluster_id": "c0"}, 0, "No log shows when it went down"),
+        ({"boot": 3}, 0, "No log shows when it went down"),
     ],
 )
 def test_a_time_of_last_life_counts_unless_the_logs_contradict_it(fields, later_s, says):
@@ -140,11 +143,12 @@ def crashes(*times):
 def test_a_crash_loop_is_one_incident():
     (loop,) = crashes(("n3", 100, 103), ("n3", 110, 117), ("n3", 120, 124))
     assert loop.summary == (
-        "The process of n3 died without a shutdown. That happened 3 times in 24.0 s. It was always back within 7.0 s."
+        "The process of n3 died without a clean shutdown. That happened 3 times in 24.0 s. "
+        "Each time, it was back within 7.0 s."
     )
     assert (loop.node, loop.began_s, loop.ended_s) == ("n3", 1100, 1124)
     assert loop.intervals == ((1100, 1103), (1110, 1117), (1120, 1124))
-    assert loop.advice.startswith("Look on the host of n3")
+    assert loop.advice.startswith("Check on the host of n3")
     assert sum(line["event"] == "node.downtime.measured" for line in loop.evidence) == 3
 
 
@@ -222,7 +226,9 @@ def test_a_power_cut_soon_after_a_restart_is_no_part_of_it():
     story.say(131, "n1", "raft.election.won", term=3)
     (began_s, summary), *_ = told(story, "quorum_lost")
     assert began_s == 100
-    assert summary.startswith("Too few voters ran without n1. The cluster was down for at most 3.0 s.")
+    assert summary.startswith(
+        "With n1 down, too few voters were running for a quorum. The cluster was down for at most 3.0 s."
+    )
 
 
 def test_a_handover_does_not_hide_the_stop_of_a_majority():
@@ -238,7 +244,8 @@ def test_a_handover_does_not_hide_the_stop_of_a_majority():
     story.say(116.28, "n3", "raft.election.won", term=3)
     story.go_on(200)
     ((_, summary),) = told(story, "quorum_lost")
-    assert "Without n1 and n2, too few of the 3 voters could reach each other. Writes paused for 16.0 s." in summary
+    cause = "Without n1 and n2, too few of the 3 voters could reach each other to form a quorum."
+    assert f"{cause} Writes paused for 16.0 s." in summary
 
 
 def test_a_leader_in_the_middle_of_two_stops_divides_the_outage():

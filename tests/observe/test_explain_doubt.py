@@ -79,7 +79,7 @@ def test_debug_lines_are_no_gap_that_could_hide_a_members_return(skipped: int, i
     story.go_on(25)
     story.lose_log("n1")
     story.lose_log("n2")
-    assert (f"lacks {skipped} lines" in story.text) == is_gap
+    assert (f"is missing {skipped} lines" in story.text) == is_gap
     assert ("Without n1 and n2, too few" in story.text) != is_gap
 
 
@@ -87,7 +87,7 @@ def test_debug_lines_during_a_start_change_nothing() -> None:
     story = after_restore()
     at_info = story.text
     story.lines = [line | {"seq": 2 * line["seq"] - 1, "debug_lines": int(line["seq"] > 1)} for line in story.lines]
-    assert "died without a shutdown" in at_info
+    assert "died without a clean shutdown" in at_info
     assert story.text == at_info
 
 
@@ -123,8 +123,8 @@ def test_one_log_shows_that_a_restored_cluster_has_replaced_the_old_one(
     options: dict[str, Any], is_replaced: bool
 ) -> None:
     text = after_restore(**options).text
-    assert ("A restored cluster has taken the place" in text) == is_replaced
-    assert ("It is not back" in text) != is_replaced
+    assert ("A restored cluster has replaced this cluster" in text) == is_replaced
+    assert ("It has not come back" in text) != is_replaced
 
 
 def test_a_cluster_that_still_runs_is_not_replaced() -> None:
@@ -271,7 +271,7 @@ def test_a_gap_is_found_although_the_numbers_fit(sign: str) -> None:
         story.link(10, "n1", "n2", boot=7)
     story.say(20, "n2", "raft.leader.found", leader="a", term=1 + (sign == "term"))
     story.start(30, "n2", boot=2 + (sign == "boot"))
-    assert "The log of n2 may lack lines" in story.text
+    assert "The log of n2 may be missing lines" in story.text
 
 
 @pytest.mark.parametrize(
@@ -292,7 +292,7 @@ def test_a_gap_is_found_although_no_rule_reads_the_lines_after_it(sign: str, las
         story.say(8, "n2", "peer.link.accepted", "n1", boot=1)
     story.say(10, "n1", "peer.link.opened", "n2", boot=7 if sign == "start" else 1)
     story.say(last_line_s, "n2", "client.connection.opened")
-    assert ("The log of n2 may lack lines" in story.text) == is_gap
+    assert ("The log of n2 may be missing lines" in story.text) == is_gap
 
 
 def test_a_gap_ends_at_the_next_event() -> None:
@@ -300,7 +300,7 @@ def test_a_gap_ends_at_the_next_event() -> None:
     story.say(10, "n1", "peer.link.opened", "n2", boot=1)
     story.say(20, "n2", "raft.leader.found", leader="a")
     story.say(40, "n2", "client.connection.opened")
-    assert f"and {show_second(1020)}: it does not fit" in story.text
+    assert f"and {show_second(1020)}: it is inconsistent with" in story.text
 
 
 def test_a_log_without_a_line_that_a_rule_reads_has_no_gap() -> None:
@@ -308,7 +308,7 @@ def test_a_log_without_a_line_that_a_rule_reads_has_no_gap() -> None:
     story.lose_log("n2")
     story.say(10, "n1", "peer.link.opened", "n2", boot=7)
     story.say(20, "n2", "client.connection.opened")
-    assert "may lack lines" not in story.text
+    assert "may be missing lines" not in story.text
 
 
 def test_lines_that_may_be_of_several_clusters_show_no_gap() -> None:
@@ -334,7 +334,7 @@ def test_a_late_answer_to_a_hello_is_no_gap(dialer: str, opened_s: list[float], 
     for at_s in opened_s:
         story.say(at_s, "n1", "peer.link.opened", "n2", boot=1)
     story.say(50, "n2", "raft.leader.found", leader="a")
-    assert ("The log of n2 may lack lines" in story.text) == is_gap
+    assert ("The log of n2 may be missing lines" in story.text) == is_gap
 
 
 def test_another_event_of_the_dialer_does_not_hide_a_gap() -> None:
@@ -343,7 +343,7 @@ def test_another_event_of_the_dialer_does_not_hide_a_gap() -> None:
     story.say(10, "n1", "peer.link.accepted", "n2", boot=1)
     story.say(11, "n1", "peer.link.opened", "n2", boot=1)
     story.say(50, "n2", "raft.leader.found", leader="a")
-    assert "The log of n2 may lack lines" in story.text
+    assert "The log of n2 may be missing lines" in story.text
 
 
 def test_a_log_that_ends_as_its_process_wakes_up_proves_no_cut() -> None:
@@ -423,7 +423,7 @@ def test_a_handover_does_not_explain_the_election_before_it() -> None:
     story.say(10, "n1", "raft.election.won", term=2)
     story.say(10.2, "n1", "node.shutdown.started", term=2)
     story.say(10.2, "n1", "raft.transfer.started", term=2)
-    assert "elected again" not in story.text
+    assert "elected leader again" not in story.text
 
 
 def test_a_member_behind_a_cut_may_have_run_until_it_was_missed() -> None:
@@ -661,7 +661,7 @@ def test_a_second_start_beside_an_idle_member_asks_for_nothing() -> None:
     story.say(10, "n1", "node.process.started", cluster="0", role="")
     story.say(10, "n1", "node.process.failed", cluster="0", role="", error="/d is in use by process 7: stop it")
     (second,) = read(story.lines)[0]
-    assert (second.ended_s, second.advice) == (1010, "Leave that one and its data alone, if it serves.")
+    assert (second.ended_s, second.advice) == (1010, "If that other process is serving, leave it and its data alone.")
 
 
 def test_the_end_of_a_copy_is_no_death_of_an_idle_member() -> None:
@@ -669,7 +669,7 @@ def test_the_end_of_a_copy_is_no_death_of_an_idle_member() -> None:
     story.start(10, "n2", boot=2)
     story.say(11, "n2", "node.process.failed", error=clone_error(11, SimpleNamespace(url="http://n2")))
     assert story.kinds == ["start_failed"]
-    assert "Another process of n2 ran" in story.text
+    assert "Another process of n2 was running" in story.text
 
 
 def test_a_removed_member_that_starts_is_not_back() -> None:

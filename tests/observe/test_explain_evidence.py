@@ -124,7 +124,7 @@ def test_a_warning_without_a_rule_has_its_text_and_count_also_during_another_inc
     scene.end(3)
     for _ in range(7):
         scene.say(1, "backup.file.failed", error="read-only file system")
-    assert read(scene.lines, since_s=EPOCH_S + 9000)[0][-1].summary.endswith("It still lasts.")
+    assert read(scene.lines, since_s=EPOCH_S + 9000)[0][-1].summary.endswith("It is still ongoing.")
     scene.say(1, "backup.file.finished")
     _, backup = read(scene.lines)[0]
     assert backup.summary == "n1 logged backup.file.failed 7 times (error: read-only file system)."
@@ -162,8 +162,8 @@ def test_what_is_missing_is_said() -> None:
     lines = [one for one in Scene().lines if one["node"] != "n3" and (one["node"], one["seq"]) not in lost]
     assert read(lines)[1].unseen == [
         "There is no log of n3.",
-        "The log of n1 begins at 2027-01-15T08:00:05Z, without 2 earlier lines.",
-        "The log of n2 lacks 1 line between 2027-01-15T08:00:10Z and 2027-01-15T08:00:10Z.",
+        "The log of n1 begins at 2027-01-15T08:00:05Z, and is missing 2 earlier lines.",
+        "The log of n2 is missing 1 line between 2027-01-15T08:00:10Z and 2027-01-15T08:00:10Z.",
     ]
 
 
@@ -171,7 +171,7 @@ def test_restarts_at_the_level_warn_are_only_restarts() -> None:
     incidents, explainer = read(warnings_of(restarted()))
     assert kinds(incidents) == [("member_restarted", name) for name in ("n1", "n2", "n3")]
     assert all(one.ended_s for one in incidents)
-    assert "level info" in explainer.unseen[0]
+    assert "Info-level log lines" in explainer.unseen[0]
 
 
 def test_a_shutdown_in_a_gap_is_no_death() -> None:
@@ -295,7 +295,7 @@ def test_the_revisions_of_a_restored_cluster_are_told_exactly(revision: int) -> 
 def test_a_duration_of_decades_counts_as_none(age_ms: int, says: str) -> None:
     scene = Scene()
     scene.say(1, "compaction.history.dropped", revision=5, age_ms=age_ms)
-    assert f"Only the last {says} stayed." in read(scene.lines)[0][0].summary
+    assert f"Only the last {says} of history was kept." in read(scene.lines)[0][0].summary
 
 
 def test_a_refusal_is_quoted_and_its_risky_advice_needs_a_check() -> None:
@@ -308,7 +308,7 @@ def test_a_refusal_is_quoted_and_its_risky_advice_needs_a_check() -> None:
 
 def test_what_is_wrong_now_is_told_without_any_line() -> None:
     now = Present(EPOCH_S, "", True, {"n1": "", "n2": "is not ready"}, frozenset({("n1", "CORRUPT")}), frozenset())
-    assert [one.summary for one in read([], now)[0]] == ["n2 is not ready.", "The alarm CORRUPT is on for n1."]
+    assert [one.summary for one in read([], now)[0]] == ["n2 is not ready.", "The alarm CORRUPT is active for n1."]
     assert "If no majority agrees, first find out which is right" in read([], now)[0][1].advice
 
 
@@ -403,7 +403,7 @@ def test_each_failure_of_tls_has_its_own_advice() -> None:
     plain, expired = read(scene.lines)[0]
     assert "https://" in plain.advice
     assert expired.advice.startswith("Renew")
-    assert "only if you trust everybody who has a certificate from that CA" in expired.advice
+    assert "only if you trust everyone who has a certificate from that CA" in expired.advice
 
 
 def test_a_second_process_does_not_begin_a_later_outage() -> None:
@@ -416,7 +416,7 @@ def test_a_second_process_does_not_begin_a_later_outage() -> None:
     scene.begin(1)
     scene.say(1, "node.process.failed", error="the port is taken")
     second, lasting = (one for one in read(scene.lines)[0] if one.kind == "start_failed")
-    assert second.summary.endswith("Another process of n1 ran meanwhile.")
+    assert second.summary.endswith("Another process of n1 was running at the time.")
     assert lasting.summary.startswith("n1 failed to start: the port is taken.")
 
 
@@ -433,7 +433,7 @@ def test_a_refusal_during_a_join_asks_for_no_action() -> None:
     scene = Scene()
     scene.say(1, "cluster.member.added", member=4, name="")
     scene.say(1, "peer.link.refused", member=4, code="unknown-member", reason="start it with an empty --data-dir")
-    assert read(scene.lines)[1].warnings[0].advice.endswith("only if it goes on.")
+    assert read(scene.lines)[1].warnings[0].advice.endswith("only if it persists.")
 
 
 def test_a_member_that_was_removed_before_it_ever_ran_is_no_incident() -> None:

@@ -70,7 +70,7 @@ def test_an_answer_counts_the_other_leases_with_a_lock_or_an_instance_within_fiv
     near = [other(95.1, "1"), other(100, "2", locks=[], services=["s"]), other(104.9, "3"), other(104.9, "3")]
     not_counted = [other(94, "4"), other(101, "5", locks=[], awaited=["b"]), other(106, "6")]
     events = sorted([*near, *not_counted, at(100, EXPIRY)], key=lambda event: event[1]["ts"])
-    assert answer(*events).summary.endswith(" 3 other leases with a lock or an instance expired within 5 s.")
+    assert answer(*events).summary.endswith(" 3 other leases with a lock or a service instance expired within 5 s.")
     assert "other lease" not in answer(at(100, EXPIRY)).summary
 
 

@@ -74,7 +74,7 @@ def test_a_sign_of_life_after_a_failed_start_is_no_later_start() -> None:
     scene.say(1, "node.process.failed", error="the directory is in use")
     scene.running[1] = serving
     scene.end(3)
-    assert read(warnings_of(scene))[0][0].summary.endswith("is in use. n1 ran later.")
+    assert read(warnings_of(scene))[0][0].summary.endswith("is in use. n1 was seen running later.")
 
 
 def test_a_shutdown_that_began_in_a_gap_is_no_death() -> None:

@@ -16,7 +16,7 @@ REFUSAL = {
     "code": "permission_denied",
     "reason": "no",
 }
-UNKNOWN = "nothing recorded shows why"
+UNKNOWN = "the logs do not show why"
 
 
 def why_lost(story, elected_s, term, counted_from="election"):

@@ -83,7 +83,7 @@ def test_the_restart_of_another_member_shows_whose_clock_has_jumped() -> None:
 def test_a_jump_back_needs_no_second_log(moment: str) -> None:
     lines, places = restart_of_n2(1)
     incidents, unseen, notes = told(jumped(lines, places[moment], -3600, "n1"))
-    assert ([text[:24] for text, _ in incidents], unseen, len(notes)) == (["n1 was stopped in order."], [], 1)
+    assert ([text[:25] for text, _ in incidents], unseen, len(notes)) == (["n1 was shut down cleanly."], [], 1)
 
 
 @pytest.mark.parametrize(

@@ -19,7 +19,7 @@ HOLDER = {"lease": "ff", "client": "app", "user": "ann", "peer": "10.0.0.1:5"}
 EXPIRY = "lease.holder.expired", HOLDER | {"locks": ["a"], "ttl_s": 10, "silent_ms": 10_000, "counted_from": "renewal"}
 REPORT = "client.session.lost", HOLDER | {"locks": ["a"], "cause": "paused", "reason": "it slept", "ttl_s": 10}
 DENIED = "client.read.denied", {"user": "ann", "peer": "10.0.0.1", "operation": "lease_keep_alive", "reason": "no"}
-UNKNOWN = "No renewal arrived, and nothing recorded shows why."
+UNKNOWN = "No lease renewal arrived, and the logs do not show why."
 RESTORE = ("node.cluster.restored", {"revision": 10**12}), ("raft.election.won", {"term": 4})
 
 
@@ -68,7 +68,7 @@ def test_a_report_stands_alone_if_the_holder_has_revoked_its_lease():
         (changed(DENIED, leases=["ff"]), "The renewals were refused"),
         (changed(DENIED, leases=["ee"]), UNKNOWN),
         (changed(DENIED, leases=["ff"], user="bob"), UNKNOWN),
-        (DENIED, "n1 refused a client of that user and host"),
+        (DENIED, "n1 refused a client with the same user and host"),
         (changed(DENIED, peer="10.0.0.2"), UNKNOWN),
         (changed(DENIED, operation="range"), UNKNOWN),
         (changed(DENIED, operation="range", key_lease="ff"), "n1 refused a client"),
@@ -98,12 +98,12 @@ def test_a_restore_is_the_cause_only_for_a_lease_that_may_come_from_the_backup(c
 @pytest.mark.parametrize("question", [None, Question("lock", "taken after the backup")])
 def test_a_restore_is_among_the_changes(question):
     _, explainer = explained(*RESTORE, question=question)
-    assert [one.summary for one in explainer.changes] == ["The cluster began with a restore or a recovery on n1."]
+    assert [one.summary for one in explainer.changes] == ["The cluster was created by a restore or a recovery on n1."]
 
 
 def test_missing_lines_are_noted_if_the_leaders_log_begins_after_the_last_renewal():
     (summary,), _ = explained(changed(EXPIRY, seq=50))
-    assert summary.endswith(f"{UNKNOWN} Lines of n1 from that time are missing.")
+    assert summary.endswith(f"{UNKNOWN} Log lines of n1 from that time are missing.")
 
 
 @pytest.mark.parametrize(
@@ -172,7 +172,7 @@ def test_many_routine_ranges_do_not_hide_one_elsewhere():
 
 def test_changes_of_different_users_are_not_folded():
     added = [("client.access.changed", {"peer": "h", "operation": "user_add", "users": [name]}) for name in "aab"]
-    assert ["2 such actions" in one.summary for one in explained(*added)[1].changes] == [True, False]
+    assert ["That happened 2 times" in one.summary for one in explained(*added)[1].changes] == [True, False]
 
 
 def test_frequent_actions_that_change_no_key_get_no_advice():
@@ -204,7 +204,7 @@ def test_an_order_names_a_member_as_the_commands_do():
 
 def test_a_count_that_is_not_logged_yet_is_announced():
     _, explainer = explained(("log.rate.reached", {"kind": "client.keys.deleted", "began": True}))
-    assert any("at least 1. A node logs the whole count" in one for one in explainer.unseen)
+    assert any("at least 1. A node logs the final count" in one for one in explainer.unseen)
 
 
 @pytest.mark.parametrize(

@@ -99,7 +99,7 @@ def test_two_cuts_and_those_far_apart_or_of_other_links_stay_apart(lines: list[L
 def test_the_links_of_one_host_are_one_series() -> None:
     both = [one | {"ts": line(33.001 + 0.02 * (n > 1), "", "")["ts"]} for n, one in enumerate(cut(30, "n2"))]
     (links,) = explain(cluster(*cut(10), *cut(20, "n2"), *cut(30), *both))
-    assert links.summary.startswith("The links between n3 and each of n1 and n2 failed. That happened 3 times")
+    assert links.summary.startswith("The connections between n3 and each of n1 and n2 failed. That happened 3 times")
     assert (links.kind, links.node) == ("partition", "n3")
 
 
@@ -110,13 +110,14 @@ def test_a_link_that_fails_under_one_long_wait_for_a_leader_is_counted() -> None
     (link,) = explain([*lines, line(22, "n3", "raft.leader.found", leader="n1")])
     assert ("That happened 3 times in 12.0 s." in link.summary, link.advice) == (True, MTU.format("n1 and n3"))
     (link,) = explain([*lines, *cut(100)])
-    assert ("It still lasts." in link.summary, times(link)) == (True, [(10, None)])
+    assert ("It is still ongoing." in link.summary, times(link)) == (True, [(10, None)])
 
 
 def test_a_series_without_the_other_log_claims_no_cause() -> None:
     (link,) = explain([one for one in cluster(*cut(10), *cut(20), *cut(30)) if one["node"] != "n3"])
     assert (link.kind, link.node, len(link.intervals)) == ("unknown", "n3", 3)
-    assert link.advice == f"{MTU.format('n1 and n3')} Check that n3 runs and can be reached, and add its log."
+    check = "Check that n3 is running and reachable, and run 'coord explain' with its log too."
+    assert link.advice == f"{MTU.format('n1 and n3')} {check}"
 
 
 def test_a_time_that_no_log_proves_is_counted_but_is_no_interval() -> None:
@@ -157,9 +158,7 @@ def test_stalls_are_not_added_up_to_an_outage(names: list[str], cause: str) -> N
     assert all(ended_s - began_s < 2 for one in incidents if one is not loss for began_s, ended_s in one.intervals)
 
 
-@pytest.mark.parametrize(
-    ("silent_ms", "away"), [(10_000, "nothing recorded shows why"), (19_000, "answered for 4.8 s")]
-)
+@pytest.mark.parametrize(("silent_ms", "away"), [(10_000, "the logs do not show why"), (19_000, "answered for 4.8 s")])
 def test_one_long_stall_among_short_ones_is_an_outage_of_its_own_length(silent_ms: float, away: str) -> None:
     lines = [line(at_s, "n1", "loop.wake.delayed", ms=ms) for at_s, ms in ((10.6, 1000), (15.5, 4800), (20, 1000))]
     incidents = explain(cluster(*lines, expiry(28, silent_ms=silent_ms, ttl_s=8), names=["n1"]))
@@ -200,4 +199,4 @@ def test_unknown_faults_of_different_lengths_stay_unknown() -> None:
     longer = [one | {"silent_ms": 4000} for one in cut(30)]
     (link,) = explain([one for one in cluster(*cut(10), *cut(20), *longer) if one["node"] != "n3"])
     assert link.kind == "unknown"
-    assert link.summary.startswith("The link between n1 and n3 failed. Cause unknown. That happened 3 times")
+    assert link.summary.startswith("The connection between n1 and n3 failed. Cause unknown. That happened 3 times")

@@ -64,14 +64,14 @@ def test_every_sentence_shows_a_prefix_as_it_was_written(event):
 @pytest.mark.parametrize(
     ("operation", "arguments", "words"),
     [
-        ("cluster_version", [0], "the newest cluster version that all members know"),
+        ("cluster_version", [0], "the newest cluster version that all members support"),
         ("cluster_version", [5], "cluster version 5"),
-        ("move_leader", [0], "another leader"),
+        ("move_leader", [0], "a change of leader"),
         ("move_leader", [0xC60E61EE47788EFD], "move_leader c60e61ee47788efd"),
         ("snapshot", [0, 0, False], "a backup"),
         ("member_add", [["http://a:1"], True], "a new learner at http://a:1"),
         ("member_add", [["http://a:1", "http://b:1"], False], "a new member at http://a:1 and http://b:1"),
-        ("member_update", [2**60, ["http://a:1"]], "new peer URLs of the member 1000000000000000 (http://a:1)"),
+        ("member_update", [2**60, ["http://a:1"]], "new peer URLs for the member 1000000000000000 (http://a:1)"),
         ("member_key", [2**60, b"\x01\xff"], "a change of the key of the member 1000000000000000"),
     ],
 )

@@ -49,7 +49,9 @@ def test_round_trips_are_told_and_explain_a_move() -> None:
     elect_n2(story, 30, 2, 0.001)
     incidents, explainer = read(story.lines)
     assert incidents == []
-    assert explainer.notes == ["Round trips, as last logged: 80 ms between n1 and n2; 80 ms between n1 and n3."]
+    assert explainer.notes == [
+        "Round-trip times between members, as last logged: 80 ms between n1 and n2; 80 ms between n1 and n3."
+    ]
     assert explainer.changes[-1].summary.endswith("A round trip to a quorum took 80 ms from n1, and 1 ms from n2.")
 
 
@@ -71,7 +73,8 @@ def test_a_lost_site_is_one_incident(pairs: tuple[str, ...], apart_s: float, is_
     story.say(60, "n3", "wal.segment.rolled")
     deaths = [] if is_site else [("member_died", "n1"), ("member_died", "n2")]
     assert kinds(read(story.lines)[0]) == [*deaths, ("quorum_lost", None)]
-    assert ("n1 and n2 were lost together. They are 80 ms from the others" in story.text) == is_site
+    together = "n1 and n2 became unavailable at the same time. Their round trip to the other members is 80 ms"
+    assert (together in story.text) == is_site
 
 
 @pytest.mark.parametrize(("caught_up_s", "found"), [(40, []), (3, ["warning"]), (None, ["warning"])])

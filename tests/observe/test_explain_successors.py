@@ -25,7 +25,7 @@ def stopped_story() -> Story:
 def test_members_that_stop_for_another_cluster_are_one_incident_with_the_remedy() -> None:
     (incident,) = read(stopped_story().lines)[0]
     assert (incident.kind, incident.began_s, incident.ended_s) == ("cluster_stopped", 1010.2, None)
-    assert incident.summary.startswith("n1 and n2 stopped serving, because cluster c2 serves in place of this one.")
+    assert incident.summary.startswith("n1 and n2 stopped serving, because cluster c2 has replaced this cluster.")
     assert "Move its data away" in incident.advice
 
 
@@ -47,10 +47,10 @@ def test_nobody_is_told_to_start_a_member_that_answers_for_another_cluster() -> 
     story.say(10, "n2", "node.shutdown.finished")
     story.say(15, "n1", "wal.segment.rolled")
     first = read(story.lines)[0][0]
-    assert ("It is not back." in first.summary, "Start n2 again" in first.advice) == (True, True)
+    assert ("It has not come back." in first.summary, "Start n2 again" in first.advice) == (True, True)
     story.say(20, "n1", "peer.link.refused", "n2", code="other-cluster")
     first = read(story.lines)[0][0]
-    assert "It answered again, but did not serve this cluster." in first.summary
+    assert "It responded again later, but was not serving this cluster." in first.summary
     assert "Start n2 again" not in first.advice
 
 
@@ -58,7 +58,7 @@ def test_a_later_choice_ends_the_incident() -> None:
     story = stopped_story()
     story.say(50, "n2", "node.cluster.resumed", stopped="c2", chosen="c1")
     (incident,) = read(story.lines)[0]
-    assert (incident.ended_s, "was chosen again" in incident.summary) == (1050, True)
+    assert (incident.ended_s, "was chosen to serve again" in incident.summary) == (1050, True)
 
 
 def test_the_cluster_that_goes_on_names_the_other_one_and_its_stopped_members() -> None:
@@ -68,7 +68,8 @@ def test_the_cluster_that_goes_on_names_the_other_one_and_its_stopped_members() 
     story.say(10.1, "n1", "cluster.successor.met", old="c0", new="c1", url="http://n2:7380")
     story.say(11, "n1", "peer.link.refused", "n2", code="stopped")
     assert story.kinds == ["cluster_met"]
-    assert "made cluster c1 to replace cluster c0. The two met at http://n2:7380. n2 stopped" in story.text
+    met = "created cluster c1 to replace cluster c0. The two clusters came into contact at http://n2:7380. n2 stopped"
+    assert met in story.text
 
 
 def returned_story(*, stops: bool = True, caller: str = "n2") -> Story:
@@ -114,4 +115,5 @@ def test_a_cluster_and_its_successor_are_not_healthy_side_by_side() -> None:
     assert "a:1, c:1 of cluster 77; b:1 of cluster 100000077. One was recovered" in why_mixed(clusters)
     assert why_mixed({"a:1": 0x77, "d:1": 0}) == ""
     health = _beside(Health("a:1", True, 0.0, "", 0x77), clusters.values())
-    assert (health.is_healthy, health.error) == (False, "its cluster 77 runs beside 100000077")
+    error = "split brain after a restore or recovery: its cluster 77 is serving at the same time as cluster 100000077"
+    assert (health.is_healthy, health.error) == (False, error)

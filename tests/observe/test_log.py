@@ -136,9 +136,9 @@ def test_a_recording_log_refuses_what_is_not_catalogued() -> None:
         log("no.such.event")
     with pytest.raises(MalformedEventError, match="missing or unknown: index"):
         log("wal.segment.rolled", segment=3)
-    with pytest.raises(MalformedEventError, match="segment is a integer, not 'three'"):
+    with pytest.raises(MalformedEventError, match="segment must be of type 'integer', but is 'three'"):
         log("wal.segment.rolled", segment="three", index=1)
-    with pytest.raises(MalformedEventError, match="not True"):
+    with pytest.raises(MalformedEventError, match="but is True"):
         log("wal.segment.rolled", segment=True, index=1)
 
 

@@ -28,7 +28,7 @@ def test_a_line_has_the_code_of_its_reason_or_error() -> None:
     log("node.shutdown.started", reason="SIGTERM")
     lines = [json.loads(one) for one in log.output.lines]
     assert [one.get("reason_code") for one in lines] == ["slow-reader", "second-process", "wrong-setting", None]
-    assert (lines[0]["reason"], lines[1]["error"]) == ("link closed (silent, 1008): stuck", "DataDirError: taken")
+    assert (lines[0]["reason"], lines[1]["error"]) == ("connection closed (silent, 1008): stuck", "DataDirError: taken")
 
 
 @pytest.mark.parametrize("reason", [*tls._REASONS, "SOMETHING_NEW"])

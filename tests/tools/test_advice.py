@@ -21,8 +21,8 @@ from tests.observe.test_explain_questions import DENIED, explained
 @pytest.mark.parametrize(
     ("kind", "advice"),
     [
-        (Kind.NO_LEADER, "'coord recover' only if most are lost for good"),
-        (Kind.PEER_URL_EXISTS, "remove it if it is lost for good"),
+        (Kind.NO_LEADER, "'coord recover' only if most members are permanently lost"),
+        (Kind.PEER_URL_EXISTS, "remove that member if it is permanently lost"),
         (Kind.AUTH_NEEDS_ROOT, "After 'coord auth disable', every client could read and change everything"),
     ],
 )
@@ -33,7 +33,7 @@ def test_the_hint_for_an_error_of_the_cluster(kind, advice):
 @pytest.mark.parametrize(
     ("event", "advice"),
     [
-        ("state.check.failed", "If all are named, first find out which is right"),
+        ("state.check.failed", "If all are listed, first find out which is right"),
         ("config.restart.needed", "only one member at a time"),
         ("node.directory.full", "outside that directory"),
     ],
@@ -44,7 +44,8 @@ def test_the_meaning_of_an_event(event, advice):
 
 def test_the_help_of_disarm_does_not_replace_all_members(capsys):
     assert main(["alarm", "disarm", "--help"]) == 0
-    assert "find out which is right before you replace any" in " ".join(capsys.readouterr().out.split())
+    said = " ".join(capsys.readouterr().out.split())
+    assert "find out which ones have the correct data before you replace any" in said
 
 
 def test_explain_deletes_only_keys_that_nobody_needs():
@@ -68,7 +69,8 @@ def test_a_host_that_was_removed_during_its_join_keeps_its_data(monkeypatch):
 
 
 @pytest.mark.parametrize(
-    ("is_down", "advice"), [(True, "if it is lost for good"), (False, "if the others are a majority without it")]
+    ("is_down", "advice"),
+    [(True, "if it is permanently lost"), (False, "if the other members form a majority without it")],
 )
 def test_a_member_that_stands_in_the_way_of_cert_require(monkeypatch, is_down, advice):
     def key_status(_):
@@ -97,4 +99,4 @@ def test_a_lease_that_the_target_refuses_is_revoked_only_after_its_owner_has_sto
     monkeypatch.setattr(cutover, "ttl_s_of", lambda *_: 60)
     with pytest.raises(CommandError) as refused:
         cutover.end_mirror(SimpleNamespace(source=None, target=SimpleNamespace(call=refuse)))
-    assert refused.value.hint.startswith("stop its owner")
+    assert refused.value.hint.startswith("stop the owner of the lease -5")

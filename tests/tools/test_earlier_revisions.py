@@ -75,7 +75,7 @@ def test_a_scheduled_backup_counts_by_its_name(backup: Path, capfd: pytest.Captu
     assert restored(backup) > OF_0_6
     said = capfd.readouterr().out
     assert "more than 14 digits" in said
-    assert "needs --long-revisions" in said
+    assert "shorter revisions, pass --long-revisions" in said
     assert "restore again" not in said
 
 
@@ -150,4 +150,4 @@ def test_the_flag_is_refused_where_it_would_change_nothing(
     tmp_path: Path, capfd: pytest.CaptureFixture[str], mode: str
 ) -> None:
     assert main(["recover", mode, "--long-revisions", f"--data-dir={tmp_path}"]) == 128
-    assert f"{mode} and --long-revisions exclude each other" in capfd.readouterr().err
+    assert f"{mode} and --long-revisions cannot be used together" in capfd.readouterr().err

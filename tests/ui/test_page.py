@@ -32,7 +32,7 @@ def test_a_killed_leader_shows_within_three_seconds(browser: Browser, nodes: Pro
     leader = nodes.leader()
     with page_of(browser, next(node for node in nodes.running if node.name != leader)) as page:
         row = page.get_by_role("row").filter(has=page.get_by_role("link", name=leader))
-        expect(page.locator(".verdict")).to_contain_text("Healthy: one more member may fail")
+        expect(page.locator(".verdict")).to_contain_text("Healthy: the cluster can tolerate one member failure")
         expect(row).to_contain_text("fine")
         # The page notes the time itself, because the driver looks only twice a second, and later on a busy machine.
         row.evaluate(
@@ -45,7 +45,7 @@ def test_a_killed_leader_shows_within_three_seconds(browser: Browser, nodes: Pro
         expect(row).to_contain_text("does not answer")
         assert 0 < page.evaluate("shownMs") / 1000 - killed_s < 3
         expect(page.locator(".verdict")).to_contain_text(
-            f"Degraded: {leader} does not answer; no other member may fail"
+            f"Degraded: {leader} does not answer; the cluster cannot tolerate another member failure"
         )
         expect(page.get_by_role("cell", name="leader", exact=True)).to_have_count(1)
         expect(row).not_to_contain_text("leader")
@@ -101,7 +101,7 @@ def test_an_edit_meets_a_conflict(page: Page, client: coord.BlockingClient) -> N
     expect(page.locator("pre.value")).to_have_text("theirs")
     press(page, "Review")
     press(page, "Save")
-    expect(page.locator("dialog")).to_contain_text(f"Conflict: somebody wrote this key at revision {revision}")
+    expect(page.locator("dialog")).to_contain_text(f"Conflict: another client wrote this key at revision {revision}")
     assert client.get("edited").value == b"theirs"
     press(page, "Save")
     expect(page.locator("pre.value")).to_have_text("mine")
@@ -192,8 +192,8 @@ def test_a_user_without_a_right_sees_nothing(
         for route, words in {
             "#/locks": "There is no lock that you may see",
             "#/keys": "There is no key that you may see",
-            "#/keys?key=payroll/known": "You have no permission",
-            "#/incidents": "You see only your losses",
+            "#/keys?key=payroll/known": "You do not have permission",
+            "#/incidents": "You see only your own lost locks and leases",
             "#/clients": "There is nothing here that you may see",
         }.items():
             show(page, route)
@@ -321,7 +321,7 @@ def test_an_alarm_shows_until_it_is_disarmed(page: Page, nodes: ProcessCluster, 
         # The nodes have space, so they clear the alarm after some seconds. A slow page could miss it.
         page.request.post(f"http://{nodes['n1'].endpoint}/v3/maintenance/alarm", data=alarm)
         page.wait_for_timeout(200)
-        words = "Degraded: the alarm NOSPACE is on.*Alarm at n[123]: NOSPACE"
+        words = "Degraded: the NOSPACE alarm is active.*Alarm at n[123]: NOSPACE"
         return page.locator("main").filter(has_text=re.compile(words)).is_visible()
 
     try:
@@ -348,9 +348,9 @@ def test_only_the_user_repeats_the_count_of_space(
     with coord.connect_sync(nodes.endpoints, name="an hour later", timeout=PATIENCE_S) as other:
         other.get("counted/a")
         expect(page.get_by_role("cell", name="an hour later").first).to_be_visible()
-    expect(page.locator("main")).to_contain_text("In all 1 key")
+    expect(page.locator("main")).to_contain_text("In total 1 key")
     press(page, "Count again")
-    expect(page.locator("main")).to_contain_text("In all 2 keys")
+    expect(page.locator("main")).to_contain_text("In total 2 keys")
 
 
 def test_a_quota_shows_its_use_beside_its_limits(page: Page, client: coord.BlockingClient) -> None:
@@ -383,7 +383,7 @@ def test_a_large_store_is_counted_only_while_the_user_wants_it(browser: Browser,
         nodes.resume("n1")
         show(page, "#/clients")
         press(page, "Count")
-        expect(page.locator("main")).to_contain_text("In all 10,000 keys")
+        expect(page.locator("main")).to_contain_text("In total 10,000 keys")
         assert [frame for frame in frames if b"request canceled" in frame]
 
 
@@ -462,7 +462,7 @@ def test_the_page_asks_before_it_breaks_json_or_drops_an_edit(page: Page, client
     show(page, "#/locks")
     assert not page.evaluate(unloads)
     press(page, "Review")
-    expect(page.locator("dialog")).to_contain_text("not valid JSON")
+    expect(page.locator("dialog")).to_contain_text("is valid JSON, but the new value is not")
     press(page, "Save anyway")
     expect(page.locator("dialog")).to_have_count(0)
     assert client.get("json").value == b'{"a": 2,}'

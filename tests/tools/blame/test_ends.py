@@ -231,7 +231,7 @@ def test_a_fault_within_one_ttl_before_the_end_is_shown_as_a_coincidence(kind, b
     store.put(b"a", 1)
     store.delete(b"a", by=EXPIRY)
     told = store.answer(of_leases=logged(expiry("1", ttl_s=30)), faults=[fault(kind, began_s, ended_s)])
-    assert ["coincidence" in one.summary for one in told.incidents if one.kind == kind] == [True] * is_shown
+    assert ["may be unrelated" in one.summary for one in told.incidents if one.kind == kind] == [True] * is_shown
 
 
 @pytest.mark.parametrize("key", [b"a\x1b[2J", b"a\xff", b"a" * 300])
@@ -360,7 +360,7 @@ def test_holders_with_one_cause_share_an_entry_that_has_the_facts_of_each():
     (told,) = store.answer(*logged(*lines), about="lock").incidents
     facts = [(one.holder.name, one.revision, one.silent_s, one.waited_until_revision) for one in told.facts.losses]
     assert facts == [(APP.name, 3, 3, 0), (TOOL.name, 4, 7, turn)]
-    assert (told.summary.count("had waited in line until revision 3."), told.summary.count("shows why")) == (1, 1)
+    assert (told.summary.count("had waited in line until revision 3."), told.summary.count("not show why")) == (1, 1)
 
 
 @pytest.mark.parametrize(("permits", "waited"), [(1, [0, 4, 5]), (2, [0, 0, 4]), (3, [0, 0, 0])])
@@ -378,7 +378,7 @@ def test_an_expiry_that_only_the_history_has_gets_no_cause():
     store.put(b"a/1", 1)
     store.delete(b"a/1", by=EXPIRY)
     (told,) = store.answer(about="lock").incidents
-    assert told.summary.endswith("nothing recorded shows why. The line about that expiry is missing.")
+    assert told.summary.endswith("the logs do not show why. The log line about that expiry is missing.")
 
 
 def test_the_deletes_of_one_client_in_the_history_are_one_entry():
@@ -426,3 +426,4 @@ def test_no_compacted_revision_is_given_for_the_last_values():
     assert store.answer(compact_revision=3).incidents[0].facts.losses[0].last_revision == 3
     (told,) = Store().answer(*logged(RANGE), searched_after=7, compact_revision=7).incidents
     assert "last value" not in told.summary
+    assert "previous values" not in told.summary

@@ -70,7 +70,9 @@ def test_the_present_has_what_coord_locks_knows_and_whether_the_connection_is_op
                 turn = (await tool.delete_response(f"a/{leases[0]:x}")).header.revision
                 await trio.sleep(100)
                 said = now(await ask(tool, "lock", "a"))
-                assert re.match(f"Now: first from .* holds the lock a since .*Z, with the fence {fences[1]} and", said)
+                assert re.match(
+                    f"Now: first from .* holds the lock a since .*Z, with the fencing token {fences[1]} and", said
+                )
                 assert re.search("which has (799|800) s of 900 s left", said)
                 assert f"had waited in line until revision {turn}." in said
                 assert "The connection that asked for the lease is still open." in said
@@ -110,7 +112,7 @@ def test_a_key_that_discovery_ignores_is_shown_and_is_no_instance():
             assert (found.holder_count, said.count("script from")) == (0, 3)
             assert "ignores the key a/instance/plain, because it has no lease" in said
             assert "a/instance/named, because its name does not end with the id of its lease" in said
-            assert f"a/instance/{lease:x}, because its value is not the JSON of an instance" in said
+            assert f"a/instance/{lease:x}, because its value is not valid JSON for a service instance" in said
             await client.put(f"a/instance/{lease:x}", value, lease=lease)
             found = await ask(client, "service", "a")
             assert (found.holder_count, found.ignored_count) == (1, 2)

@@ -28,19 +28,19 @@ def test_a_url_is_taken_as_it_is_written(text: str) -> None:
 @pytest.mark.parametrize(
     ("words", "message"),
     [
-        ("verify https://host/file?sig=SECRET", "begins with s3://"),
-        ("save s3://vault/coord\\daily/", "cannot have a backslash"),
+        ("verify https://host/file?sig=SECRET", "must begin with s3://"),
+        ("save s3://vault/coord\\daily/", "must not contain a backslash"),
         ("verify s3://id:SECRET/x@vault/", "only a bucket and a path"),
         ("verify s3://SECRET@vault/", "only a bucket and a path"),
         ("save s3://vault/a?sig=SECRET", "only a bucket and a path"),
         ("save s3:///a", "only a bucket and a path"),
-        ("save s3://vault//", "cannot have '//'"),
+        ("save s3://vault//", "must not contain '//'"),
         ("save s3://vault/a\x07b", "a control character"),
-        ("save s3://vault/a/../b", "cannot have '//'"),
+        ("save s3://vault/a/../b", "must not contain '//'"),
         ("save s3://vault/a --keep=2", "ends in a slash"),
         ("save directory/ --keep=2", "ends in a slash"),
-        ("save s3://vault/ --keep=0", "1 or more"),
-        ("fetch s3://vault/", "a URL and a file"),
+        ("save s3://vault/ --keep=0", "--keep must be at least 1"),
+        ("fetch s3://vault/", "the URL of a backup, and a local file"),
     ],
 )
 def test_a_wrong_line_is_refused_before_any_request(words: str, message: str) -> None:
@@ -74,25 +74,28 @@ def test_usual_endpoints_are_taken(endpoint: str) -> None:
 @pytest.mark.parametrize(
     ("error", "message"),
     [
-        ("Error performing PUT http://metadata/latest/api/token in 9s - HTTP error", "there are no credentials"),
+        ("Error performing PUT http://metadata/latest/api/token in 9s - HTTP error", "no credentials were found"),
         (ANSWER.replace("/vault", "/latest/meta-data/") + "404 Not Found: no role", "(https://host: 404: no role)"),
         ("Error performing PUT https://host/ in 1s - HTTP error: error sending", "does not answer (error sending)"),
         ("HTTP error\n\nDebug source:\nError {\n  source: TimedOut,\n}", "the server does not answer (TimedOut)"),
-        ("DeleteObjects request failed for key a: why (code: Busy)", "the server has answered with 200 Busy: why"),
-        (ANSWER.replace("GET", "PUT").replace("sig", "uploadId") + "400 Bad Request", "has answered with 400"),
-        ("Generic S3 error: Missing SecretAccessKey", "there are no credentials"),
-        (f"{ANSWER}400 Bad Request: <Code>ExpiredToken</Code><Token-0>SECRET</Token-0>", "refuses the credentials"),
+        ("DeleteObjects request failed for key a: why (code: Busy)", "the server responded with 200 Busy: why"),
+        (ANSWER.replace("GET", "PUT").replace("sig", "uploadId") + "400 Bad Request", "responded with 400"),
+        ("Generic S3 error: Missing SecretAccessKey", "no credentials were found"),
+        (f"{ANSWER}400 Bad Request: <Code>ExpiredToken</Code><Token-0>SECRET</Token-0>", "rejected the credentials"),
         (f"{ANSWER}400 Bad Request: <Code>PermanentRedirect</Code><Message>region</Message>", "set AWS_REGION"),
-        (f"{ANSWER}400 Bad Request: <Code>AuthorizationHeaderMalformed</Code>", "has answered with 400 Auth"),
-        ("Received redirect without LOCATION", "if AWS_REGION is wrong"),
-        (f"{ANSWER}401 Unauthorized", "refuses the credentials (401)"),
+        (f"{ANSWER}400 Bad Request: <Code>AuthorizationHeaderMalformed</Code>", "responded with 400 Auth"),
+        ("Received redirect without LOCATION", "when AWS_REGION is wrong"),
+        (f"{ANSWER}401 Unauthorized", "rejected the credentials (401)"),
         (f"{ANSWER}403 Forbidden: <Code>RequestTimeTooSkewed</Code>", "clock"),
-        (f"{ANSWER}403 Forbidden: <Code>AccessDenied</Code>", "no permission"),
+        (f"{ANSWER}403 Forbidden: <Code>AccessDenied</Code>", "do not permit"),
         (f"{ANSWER}404 Not Found", "the bucket s3://vault does not exist"),
         ("Error performing GET https://host/ in 1s - HTTP error", "https://host does not answer"),
-        (f"{ANSWER}503 Slow Down: <Code>SlowDown</Code>", "https://host has answered with 503 SlowDown"),
+        (f"{ANSWER}503 Slow Down: <Code>SlowDown</Code>", "https://host responded with 503 SlowDown"),
         ("Error performing GET https://host/ \n\nDebug source:InvalidCertificate(Expired)", "Certificate: Expired)"),
-        ("Error performing GET https://host/\n\nDebug source:kind: InvalidData,error: AlertReceived(X)", "TLS with"),
+        (
+            "Error performing GET https://host/\n\nDebug source:kind: InvalidData,error: AlertReceived(X)",
+            "TLS handshake with",
+        ),
         ("Something new about SECRET\n\nDebug source:", "Something new about AWS_..."),
     ],
 )
@@ -111,16 +114,16 @@ def answer(status: int, code: str, message: str) -> str:
 @pytest.mark.parametrize(
     ("status", "code", "action", "kind", "words"),
     [
-        (400, "InvalidArgument", "list", CommandError, "https://host has answered with"),
-        (403, "InvalidObjectState", "read", DeniedError, "https://host has answered with"),
-        (403, "AccessDenied", "list", DeniedError, "no permission"),
-        (403, "SignatureDoesNotMatch", "list", CommandError, "refuses the credentials"),
+        (400, "InvalidArgument", "list", CommandError, "https://host responded with"),
+        (403, "InvalidObjectState", "read", DeniedError, "https://host responded with"),
+        (403, "AccessDenied", "list", DeniedError, "do not permit"),
+        (403, "SignatureDoesNotMatch", "list", CommandError, "rejected the credentials"),
         (403, "RequestTimeTooSkewed", "write", CommandError, "clock"),
         (404, "NoSuchKey", "read", MissingError, "it does not exist"),
-        (404, "NoSuchUpload", "write", MissingError, "has answered with"),
+        (404, "NoSuchUpload", "write", MissingError, "responded with"),
         (404, "NoSuchBucket", "write", CommandError, "the bucket s3://vault does not exist"),
-        (412, "PreconditionFailed", "read", CommandError, "replaced meanwhile"),
-        (412, "PreconditionFailed", "write", CommandError, "has answered with"),
+        (412, "PreconditionFailed", "read", CommandError, "replaced while it was being read"),
+        (412, "PreconditionFailed", "write", CommandError, "responded with"),
     ],
 )
 def test_each_refusal_has_the_code_and_the_message(status: int, code: str, action: str, kind: type, words: str) -> None:
@@ -184,7 +187,7 @@ def test_only_a_server_that_misses_a_checksum_gets_that_advice() -> None:
 
 def test_a_failed_cleanup_is_not_taken_for_the_reason() -> None:
     error = answer(403, "AccessDenied", "no").replace("GET", "DELETE").replace("sig=", "uploadId=")
-    assert "has not confirmed the upload, nor removed its parts (403" in explain(error, "write", URL, {}).text
+    assert "neither confirmed the upload nor removed its parts (403" in explain(error, "write", URL, {}).text
 
 
 def test_an_empty_or_harmless_variable_hides_nothing() -> None:
@@ -213,5 +216,5 @@ def test_neither_a_node_nor_a_command_with_a_file_loads_the_library() -> None:
 def test_a_host_without_ca_certificates_is_told_what_to_do(monkeypatch, tmp_path, file, remedy):
     for name, value in (VARIABLES | {"SSL_CERT_FILE": file, "SSL_CERT_DIR": str(tmp_path)}).items():
         monkeypatch.setenv(name, value)
-    with pytest.raises(CommandError, match=f"no CA certificates, so .*{remedy}"):
+    with pytest.raises(CommandError, match=f"no CA certificates were found, so .*{remedy}"):
         Storage.of(URL)

@@ -32,7 +32,7 @@ def test_nobody_chooses_between_unrelated_clusters() -> None:
     names = [name(OURS, 1), name(RESTORED, 2), name(FOREIGN, 3)]
     with pytest.raises(CommandError, match="2 unrelated clusters") as refusal:
         newest(backups_among(names), "s3://b/")
-    assert refusal.value.hint == f"their newest are s3://b/{names[2]}, s3://b/{names[1]}"
+    assert refusal.value.hint == f"the newest backups of these clusters are s3://b/{names[2]}, s3://b/{names[1]}"
 
 
 def test_keep_removes_only_what_save_has_named_for_this_cluster() -> None:

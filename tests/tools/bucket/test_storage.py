@@ -132,7 +132,7 @@ def test_two_hosts_may_write_the_same_name(fault: Fault, bucket: FakeS3) -> None
     write(b"of this host", is_name_new=True)
     bucket.faults["list"] = [refuses(403, "AccessDenied")]
     write(b"of this host", is_name_new=True)
-    with pytest.raises(CommandError, match="has answered with 40"):
+    with pytest.raises(CommandError, match="responded with 40"):
         write(b"of this host")
 
 
@@ -172,14 +172,14 @@ def test_an_object_that_stays_is_a_failure(bucket: FakeS3) -> None:
 
 def test_a_refusal_without_a_body_gets_its_reason(bucket: FakeS3) -> None:
     bucket.faults = {kind: [refuses(403, "InvalidObjectState", "it is archived")] for kind in ("head", "get")}
-    with pytest.raises(DeniedError, match=r"has answered with 403 InvalidObjectState: it is archived$"):
+    with pytest.raises(DeniedError, match=r"responded with 403 InvalidObjectState: it is archived$"):
         Storage.of(URL).version(URL)
 
 
 def test_a_refusal_stands_if_asking_for_its_reason_succeeds(bucket: FakeS3) -> None:
     bucket.objects[URL.key] = b"there"
     bucket.faults = {"head": [refuses(403, "")]}
-    with pytest.raises(DeniedError, match=r"no permission for that \(403\)$"):
+    with pytest.raises(DeniedError, match=r"do not permit this operation \(403\)$"):
         Storage.of(URL).version(URL)
 
 
@@ -201,7 +201,7 @@ def test_a_plain_port_and_a_dead_proxy_are_told_apart(bucket: FakeS3, monkeypatc
     secure = os.environ["AWS_ENDPOINT_URL"].replace("http:", "https:")
     dead = f"127.0.0.1:{free_port()}"
     said = failure_of_list(monkeypatch, AWS_ENDPOINT_URL=secure, HTTP_PROXY=f"http://{dead}")
-    assert said.endswith(f"{secure} answers, but not with TLS (InvalidMessage: InvalidContentType)")
+    assert said.endswith(f"{secure} responded, but does not speak TLS (InvalidMessage: InvalidContentType)")
     said = failure_of_list(monkeypatch, AWS_ENDPOINT_URL=secure, https_proxy=f"http://me:hush@{dead}", ALL_PROXY="")
     assert said.endswith(f"{secure} does not answer (Connection refused at {dead}; https_proxy is set)")
 
@@ -210,7 +210,12 @@ def test_a_plain_port_and_a_dead_proxy_are_told_apart(bucket: FakeS3, monkeypatc
     ("is_ca", "address", "first", "second"),
     [
         (True, "127.0.0.1", "CaUsedAsEndEntity): it is marked as a CA", "is set: it is marked as a CA"),
-        (False, "127.0.0.2", "UnknownIssuer), so name its CA in SSL_CERT_FILE", "(InvalidCertificate: NotValidForName"),
+        (
+            False,
+            "127.0.0.2",
+            "UnknownIssuer), so set SSL_CERT_FILE to the file of its CA",
+            "(InvalidCertificate: NotValidForName",
+        ),
     ],
 )
 def test_a_refused_certificate_has_its_reason(
@@ -234,4 +239,8 @@ def test_a_refused_certificate_has_its_reason(
         assert first in failure_of_list(monkeypatch)
         said = failure_of_list(monkeypatch, SSL_CERT_FILE=str(file))
     assert ("marked as a CA" in said) == is_ca
-    assert (second in said, "although SSL_CERT_FILE is set" in said, "name its CA" in said) == (True, True, False)
+    assert (second in said, "although SSL_CERT_FILE is set" in said, "so set SSL_CERT_FILE" in said) == (
+        True,
+        True,
+        False,
+    )

@@ -98,7 +98,7 @@ def test_a_dead_node_can_neither_die_nor_pause(board: Board) -> None:
     board.node.condition = Condition.DEAD
     for key in "kp":
         assert board.press(key) == []
-        assert board.notice == "n1 is dead: r brings it back"
+        assert board.notice == "n1 is not running: press r to start it again"
 
 
 def test_unbound_keys_do_nothing_and_the_help_key_shows_help(board: Board) -> None:

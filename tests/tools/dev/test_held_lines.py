@@ -56,7 +56,7 @@ def test_the_lines_appear_when_a_node_ends(starting, monkeypatch):
 
     trio.run(main)
     assert levels(lines) == ["error", "info", "warn"]
-    assert lines[-1] == "── n1 has ended with status 3"
+    assert lines[-1] == "── n1 exited with status 3"
 
 
 @pytest.mark.parametrize(

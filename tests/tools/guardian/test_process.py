@@ -246,7 +246,7 @@ def test_a_filter_finishes_after_the_other_leftovers_are_terminated(capfd) -> No
     ) as running:
         running.said("all")
         assert running.ended() == (0, False)
-    assert capfd.readouterr().err.startswith("Warning: coord has terminated sleep[")
+    assert capfd.readouterr().err.startswith("Warning: coord has terminated these processes: sleep[")
 
 
 def test_a_command_that_ends_by_itself_may_leave_a_daemon(capfd) -> None:
@@ -254,4 +254,4 @@ def test_a_command_that_ends_by_itself_may_leave_a_daemon(capfd) -> None:
         pid = int(running.process.stdout.readline())
         assert running.ended() == (0, False)
         assert guardian.kill(pid, signal.SIGKILL)
-    assert "still run" in capfd.readouterr().err
+    assert "these processes are still running" in capfd.readouterr().err

@@ -75,7 +75,7 @@ def test_an_output_may_be_larger_than_any_record(monkeypatch: pytest.MonkeyPatch
     monkeypatch.setattr(json_text, "_VALUE_CHARACTERS_MAX", 1000)
     records = [{"key": b64encode(b"%d" % number).decode(), "flags": 0, "value": ""} for number in range(500)]
     assert [len(read(json.dumps(whole))[0]) for whole in (records, {"header": {}, "kvs": records})] == [500, 500]
-    with pytest.raises(CommandError, match="line 1 has more than any node takes"):
+    with pytest.raises(CommandError, match="line 1 has a record that is larger than any node accepts"):
         read(json.dumps([{"key": "a", "flags": 0, "value": "AAAA" * 300}]))
 
 
@@ -95,7 +95,7 @@ def test_an_output_may_be_larger_than_any_record(monkeypatch: pytest.MonkeyPatch
 )
 def test_single_records_are_decoded_with_a_warning(text: str, pairs: dict[bytes, bytes]) -> None:
     found, _, said = read(text)
-    assert (found, "their Base64 is decoded" in said) == (pairs, True)
+    assert (found, "which are decoded from Base64" in said) == (pairs, True)
 
 
 @pytest.mark.parametrize(
@@ -103,12 +103,18 @@ def test_single_records_are_decoded_with_a_warning(text: str, pairs: dict[bytes,
     [
         ([{"key": "YQ==", "value": "Yg==", "create_revision": 2, "mod_revision": 2, "version": 1}], ""),
         ([{"key": "YQ==", "value": "Yg=="}], ""),
-        ([{"count": 1, "key": "a", "value": "Yg=="}], "the field 'count' is ignored"),
-        ([{"key": "a", "flags": "rw", "value": "Yg=="}], "the field 'flags' is ignored"),
+        ([{"count": 1, "key": "a", "value": "Yg=="}], "ignoring the unknown field 'count'"),
+        ([{"key": "a", "flags": "rw", "value": "Yg=="}], "ignoring the unknown field 'flags'"),
         ([{"key": "a/b", "mod_revision": 2, "value": "Yg=="}], ""),
         ([{"key": "a", "flags": 0, "value": "db.internal"}, {"key": "b", "flags": 0, "value": ""}], ""),
-        ([{"key": "a", "flags": 0, "value": "5432"}, {"key": "b", "flags": 0, "value": ""}], "taken as text. To have"),
-        ([OF_CONSUL[1], *({"key": key, "flags": 0, "value": "red"} for key in "ab")], "because line 2 is no Base64"),
+        (
+            [{"key": "a", "flags": 0, "value": "5432"}, {"key": "b", "flags": 0, "value": ""}],
+            "imported as plain text. To decode",
+        ),
+        (
+            [OF_CONSUL[1], *({"key": key, "flags": 0, "value": "red"} for key in "ab")],
+            "because line 2 is not valid Base64",
+        ),
     ],
     ids=["coord", "by hand", "count", "other flags", "sorted", "decoded", "a number", "a secret among text"],
 )
@@ -119,11 +125,12 @@ def test_text_stays_text(records: list[dict[str, Any]], warning: str) -> None:
 
 
 @pytest.mark.parametrize(
-    ("value", "advice"), [("Yg==", "as text: jq -c '.[] | {key, value, lease}'"), ("AAEC", "use jq '.[].flags = 0'")]
+    ("value", "advice"),
+    [("Yg==", "as plain text, use jq -c '.[] | {key, value, lease}'"), ("AAEC", "use jq '.[].flags = 0'")],
 )
 def test_the_advice_for_a_list_with_quoted_flags_fits_a_list(value: str, advice: str) -> None:
     said = read(json.dumps([{"key": "a", "flags": "0", "value": value}]))[2]
-    assert "flags is no number" in said
+    assert "flags is not a number" in said
     assert said.endswith(advice)
 
 
@@ -134,11 +141,13 @@ def test_a_field_that_names_its_base64_is_never_in_doubt() -> None:
 
 def test_what_is_lost_is_said() -> None:
     said = read(json.dumps([OF_CONSUL[0], OF_CONSUL[1] | {"flags": 42, "namespace": "a"}], indent=1))[2]
-    assert said == "\n".join(f"f, from line 7 on: the field '{name}' is ignored" for name in ("flags", "namespace"))
+    assert said == "\n".join(
+        f"f, from line 7 on: ignoring the unknown field '{name}'" for name in ("flags", "namespace")
+    )
     assert read(json.dumps(ANSWER | {"more": True, "count": 9})) == (
         PAIRS,
         1,
-        "f has only the first 3 keys of a range: get it without --limit for all",
+        "f has only the first 3 keys of a range: export it without --limit to get all keys",
     )
 
 
@@ -156,8 +165,8 @@ def test_a_key_that_comes_twice_only_once_it_is_decoded_is_refused() -> None:
 @pytest.mark.parametrize(
     ("text", "hint"),
     [
-        ('[{"key":"a","flags":0,"value":"red"}]', "import what 'consul kv export' prints as it is"),
-        ('[{"key":"a","flags":0,"value":""}', "may be cut off"),
+        ('[{"key":"a","flags":0,"value":"red"}]', "import the output of 'consul kv export' without editing it"),
+        ('[{"key":"a","flags":0,"value":""}', "may be truncated"),
         ("key=value", json_text.EXAMPLE),
     ],
 )
@@ -169,7 +178,10 @@ def test_a_refusal_says_what_to_do(text: str, hint: str) -> None:
 
 def test_a_column_is_counted_across_chunks(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(json_text, "_CHUNK_BYTES", 100)
-    for text, place in (("[]" * 500 + "x", "1 is no JSON at column 1001"), ("[]" * 500 + "\n x", "2 .* column 2:")):
+    for text, place in (
+        ("[]" * 500 + "x", "1 is not valid JSON at column 1001"),
+        ("[]" * 500 + "\n x", "2 .* column 2:"),
+    ):
         with pytest.raises(CommandError, match=f"line {place}"):
             read(text)
 
@@ -177,5 +189,5 @@ def test_a_column_is_counted_across_chunks(monkeypatch: pytest.MonkeyPatch) -> N
 def test_an_output_that_is_cut_off_is_refused() -> None:
     for text in (OF_ETCDCTL.strip(), json.dumps(OF_CONSUL)):
         for end in range(1, len(text)):
-            with pytest.raises(CommandError, match="is no JSON"):
+            with pytest.raises(CommandError, match="is not valid JSON"):
                 read(text[:end])

@@ -92,7 +92,7 @@ def test_a_stateful_set_is_scaled(served) -> None:
 def test_a_refusal_has_the_words_of_the_server(served, status: int, error) -> None:
     server, api = served
     server.answer = status, {"message": "not now"}
-    with pytest.raises(error, match="refuses POST /api/v1/namespaces/n/secrets: not now") as raised:
+    with pytest.raises(error, match="refused POST /api/v1/namespaces/n/secrets: not now") as raised:
         api.create_secret("n", "s", {})
     assert raised.type is error
 
@@ -100,7 +100,7 @@ def test_a_refusal_has_the_words_of_the_server(served, status: int, error) -> No
 def test_a_secret_that_may_not_be_read_does_not_count_as_missing(served) -> None:
     server, api = served
     server.answer = 403, {}
-    with pytest.raises(NotYetError, match="refuses GET"):
+    with pytest.raises(NotYetError, match="refused GET"):
         api.secret("n", "s")
 
 
@@ -116,5 +116,5 @@ def test_the_kubelet_names_the_server() -> None:
     environ = {"KUBERNETES_SERVICE_HOST": "api", "KUBERNETES_SERVICE_PORT": "443"}
     assert ApiServer.of_pod(environ) == ApiServer("api", 443)
     for name in environ:
-        with pytest.raises(CommandError, match="only in a Job of the chart"):
+        with pytest.raises(CommandError, match="only run inside a Job of coord's Helm chart"):
             ApiServer.of_pod({**environ, name: ""})

@@ -52,7 +52,7 @@ def test_a_renewal_counts_at_once_if_it_verifies_the_old_certificates(tmp_path: 
     ca = make_ca(NOW, 30)
     cas = read(tmp_path, same := renewed(ca, ca.certificate.subject), texts_of(ca))
     assert texts_of(cas.active) == same
-    assert "the teams have its former certificate" in cas.warning(RELEASE)
+    assert "the teams' Secrets still have its previous certificate" in cas.warning(RELEASE)
     for other in (
         renewed(ca, x509.Name.from_rfc4514_string("CN=other")),
         renewed(make_ca(NOW, 1), ca.certificate.subject),
@@ -103,7 +103,7 @@ def test_a_lost_ca_is_not_replaced(site, step, trace: str) -> None:
     if trace != "copy":
         del site.api.objects[COPY]
     del site.api.objects[CA]
-    with pytest.raises(CommandError, match="infra/locks-ca with the CA of the cluster is gone") as refused:
+    with pytest.raises(CommandError, match="infra/locks-ca with the cluster's CA is missing") as refused:
         step(site.job(teams={"a": {}}, digest="" if trace == "former Job" else "d1"))
     assert "Only if both are lost, uninstall" in refused.value.hint
     assert CA not in site.api.objects
@@ -114,7 +114,7 @@ def test_the_copy_outlasts_a_renewal_but_not_its_release(site) -> None:
     former = site.api.secret("infra", "locks-ca")
     site.api.update_secret("infra", "locks-ca", given := new())
     site.job().finish()
-    assert site.said[0].startswith("Warning: the CA's Secret has another CA")
+    assert site.said[0].startswith("Warning: the CA's Secret now holds a different CA")
     assert site.api.secret("infra", "locks-ca.active") == former
     assert [owner["uid"] for owner in site.api.objects[COPY]["metadata"]["ownerReferences"]] == ["u1"]
     del site.api.objects["infra/configmaps/locks"], site.api.objects["infra/statefulsets/locks"]
@@ -124,10 +124,12 @@ def test_the_copy_outlasts_a_renewal_but_not_its_release(site) -> None:
 
 def test_an_own_ca_is_waited_for_and_checked(site) -> None:
     site.job(ca_secret="own").prepare()
-    assert "must come with this installation" in site.said[-1]
+    assert "This installation must create it" in site.said[-1]
     site.api.run()
     for step in (site.job(ca_secret="own").prepare, site.job(ca_secret="own").finish):
-        with pytest.raises(CommandError, match="waited in vain: the Secret infra/own of the value caSecret does not"):
+        with pytest.raises(
+            CommandError, match="timed out: the Secret infra/own, which the chart value caSecret names, does not"
+        ):
             step()
     del site.api.objects["infra/statefulsets/locks"]
     site.api.create_secret("infra", "own", {**new(), "tls.key": new()["tls.key"]})
@@ -140,7 +142,7 @@ def test_an_own_ca_is_waited_for_and_checked(site) -> None:
 
 def test_a_ca_that_expires_soon_is_refused_but_does_not_block_an_upgrade(site) -> None:
     site.api.create_secret("infra", "own", new(90))
-    with pytest.raises(CommandError, match="the teams' profiles would end with it"):
+    with pytest.raises(CommandError, match="the teams' client profiles would stop working then"):
         site.job(ca_secret="own").prepare()
     site.api.run()
     site.job(ca_secret="own").prepare()

@@ -22,8 +22,11 @@ def test_a_stateful_set_that_is_not_the_chart_s_counts_as_none(site) -> None:
     ("settings", "said"),
     [
         ('{"election-timeout": "soon"}', '--election-timeout is "soon"'),
-        ("[]", "allowed is a JSON object"),
-        ('{"audit": true, "snapshot-count": 2000000, "tls-min-version": "TLS1.3"}', "only in a Job of the chart"),
+        ("[]", "must be a JSON object"),
+        (
+            '{"audit": true, "snapshot-count": 2000000, "tls-min-version": "TLS1.3"}',
+            "only run inside a Job of coord's Helm chart",
+        ),
     ],
 )
 def test_settings_are_checked_before_any_request(settings: str, said: str) -> None:
@@ -37,11 +40,13 @@ def test_settings_are_checked_before_any_request(settings: str, said: str) -> No
 def test_a_job_warns_if_the_members_would_refuse_the_profiles_of_teams(teams: str, is_optional: str) -> None:
     flags = "--release=a/b", f"--teams={teams}", f'--settings={{"client-cert-optional": {is_optional}}}'
     _, _, stderr = run_here(["kubernetes", "prepare", *flags], clean_environ(KUBERNETES_SERVICE_HOST=""))
-    assert (b"would be refused" in stderr) == (teams != "{}" and is_optional == "false")
+    assert (b"would refuse them" in stderr) == (teams != "{}" and is_optional == "false")
 
 
 def test_a_bad_team_changes_nothing(site) -> None:
-    with pytest.raises(CommandError, match=r"^teams\.shop\.namespace: shop would include"):
+    with pytest.raises(
+        CommandError, match=r"^teams\.shop\.namespace: shop must end with a separator, or it would include"
+    ):
         site.job(teams={"shop": {"namespace": "shop"}}).prepare()
     assert site.api.secret("infra", "locks-ca") is None
 
@@ -91,7 +96,7 @@ def test_even_a_rollback_takes_no_pods_from_a_quorum(site, is_unreachable: bool)
     site.api.make_hooks(is_rollback=True)
     site.cluster.is_stuck = is_unreachable
     site.cluster.errors = [Unavailable("only 0 can be reached")]
-    with pytest.raises(CommandError, match="waited in vain"):
+    with pytest.raises(CommandError, match="the Job timed out"):
         site.job(size=1, template="new").prepare()
     assert site.replicas == 3
 
@@ -105,7 +110,9 @@ def test_the_problem_of_a_team_fails_an_upgrade_but_no_rollback(site, kind) -> N
     site.api.make_hooks(is_rollback=True)
     site.job(size=5, teams={"shop": {"namespace": "shop"}}, storage="new").prepare()
     site.job(size=3, deadline=math.inf).finish()
-    assert site.said[-1] == "Warning: the rollback goes on, although no Secret; the other teams are in place"
+    assert site.said[-1] == (
+        "Warning: the rollback continues despite this error: no Secret; all other teams were set up successfully"
+    )
     assert site.replicas == 3
 
 
@@ -120,7 +127,7 @@ def test_a_job_that_helm_has_given_up_changes_no_member(site) -> None:
 def test_a_job_of_other_values_changes_nothing_and_is_deleted(site) -> None:
     site.install(5)
     site.api.make_hooks("d2")
-    with pytest.raises(CommandError, match="the release has other values than this Job"):
+    with pytest.raises(CommandError, match="release's current values differ from those that this Job"):
         site.job(size=3).prepare()
     assert not site.cluster.removals
     others = "jobs?labelSelector=app.kubernetes.io/name=locks-setup,coord/values,coord/values!="
@@ -133,7 +140,8 @@ def test_the_job_that_is_no_hook_waits_for_its_stateful_set_and_never_fails(site
     site.api.make_pods("old", "ready", "ready")
     for changed in ({"size": 1}, {"template": "new"}):
         site.job(**changed).unblock()
-    assert site.said == ["Warning: the Job has waited in vain: the StatefulSet locks does not have these values"] * 2
+    why = "the StatefulSet locks has not been updated to this Job's chart values yet"
+    assert site.said == [f"Warning: the Job timed out: {why}"] * 2
     site.job().unblock()
     assert site.said[2:] == ["pod locks-0: replace"]
 
@@ -147,7 +155,7 @@ def test_what_an_earlier_run_of_hooks_has_left_does_not_count(site, manager, mar
     account = {"creationTimestamp": "2", "managedFields": [{"manager": manager}]}
     site.api.patch("serviceaccounts", "infra", "locks-setup", {"metadata": account})
     site.api.patch("configmaps", "infra", "locks-setup", {"metadata": {"creationTimestamp": marked_at}})
-    with nullcontext() if is_rollback else pytest.raises(CommandError, match="storage must stay"):
+    with nullcontext() if is_rollback else pytest.raises(CommandError, match="cannot change the chart value 'storage'"):
         site.job(storage="new").prepare()
     assert any(one.endswith(",coord/step=unblock") for one in site.api.deleted) == (manager != "kubectl")
 
@@ -155,7 +163,7 @@ def test_what_an_earlier_run_of_hooks_has_left_does_not_count(site, manager, mar
 def test_a_release_is_not_renamed_away_from_its_data(site) -> None:
     site.api.run()
     site.api.objects["infra/statefulsets/shop"] = site.api.objects.pop("infra/statefulsets/locks")
-    with pytest.raises(CommandError, match="locks would begin without its data") as refused:
+    with pytest.raises(CommandError, match="locks, which would start without the data") as refused:
         site.job(former_name="shop").prepare()
     assert "fullnameOverride=shop" in refused.value.hint
     site.install()
@@ -164,7 +172,7 @@ def test_a_release_is_not_renamed_away_from_its_data(site) -> None:
 
 def test_other_storage_is_refused_before_a_member_is_removed(site) -> None:
     site.install(5)
-    with pytest.raises(CommandError, match="storage must stay") as refused:
+    with pytest.raises(CommandError, match="cannot change the chart value 'storage'") as refused:
         site.job(size=3, storage="new").prepare()
     assert "'kubectl -n infra delete --cascade=orphan statefulset/locks'" in refused.value.hint
     assert not site.cluster.removals
@@ -173,7 +181,7 @@ def test_other_storage_is_refused_before_a_member_is_removed(site) -> None:
 def test_a_job_gives_no_advice_for_hosts(site) -> None:
     site.install()
     site.cluster.errors = [Unavailable("locks-0 cannot be reached; remove a dead member before adding another")]
-    with pytest.raises(CommandError, match="reached; see with 'kubectl -n infra get pods'"):
+    with pytest.raises(CommandError, match="reached; run 'kubectl -n infra get pods'"):
         site.job(size=5).finish()
 
 
@@ -221,7 +229,7 @@ def test_other_refusals_end_the_job(site) -> None:
 
 def test_the_last_job_mends_the_members_and_waits_for_their_votes(site) -> None:
     site.install()
-    with pytest.raises(CommandError, match=r"have not caught up: locks-3, locks-4$"):
+    with pytest.raises(CommandError, match=r"have not caught up yet: locks-3, locks-4$"):
         site.job(size=5).finish()
     site.job(size=3).finish()
     assert site.said[-1] == "The cluster serves at https://locks.infra.svc:7379."
@@ -269,7 +277,7 @@ def test_a_rollback_does_not_wait_for_the_pod_that_it_may_mend(site) -> None:
 
 
 def test_the_last_job_waits_for_objects_that_come_late(site, monkeypatch) -> None:
-    with pytest.raises(CommandError, match="waited in vain: the StatefulSet locks does not exist"):
+    with pytest.raises(CommandError, match="the Job timed out: the StatefulSet locks does not exist"):
         site.job().finish()
     site.install()
     site.problems = [NotYetError("no Role")]

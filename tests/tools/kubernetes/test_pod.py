@@ -46,7 +46,7 @@ def test_a_pod_that_cannot_read_its_backups_founds_nothing(tmp_path: Path) -> No
     (tmp_path / "backups").rmdir()
     assert not pod.why_not_found(1), "the first backup makes the directory"
     (tmp_path / "backups").touch()
-    assert pod.why_not_found(1) == f"locks-1 cannot tell whether {tmp_path}/backups has backups: Not a directory"
+    assert pod.why_not_found(1) == f"locks-1 cannot check whether {tmp_path}/backups has backups: Not a directory"
 
 
 def test_a_pod_names_its_newest_backup_and_restores_none_unasked(tmp_path: Path) -> None:
@@ -55,9 +55,9 @@ def test_a_pod_names_its_newest_backup_and_restores_none_unasked(tmp_path: Path)
         (file := tmp_path / f"backups/{name}.snapshot").write_text(name)
         os.utime(file, (0, made_at))
     line = "helm -n infra upgrade locks configs/chart --reuse-values --set restore=locks-1/last.snapshot"
-    assert f"To restore its newest one, run '{line}'." in pod.why_not_found(1)
+    assert f"To restore its newest backup, run '{line}'." in pod.why_not_found(1)
     (tmp_path / "restore").write_text("locks-1/typo.snapshot")
-    assert "lacks the backup of the value restore" in pod.why_not_found(1)
+    assert "does not have the backup named in the chart value 'restore'" in pod.why_not_found(1)
     assert not trio.run(pod.try_restore, RecordingLog())
     (tmp_path / "restore").write_text("locks-0/last.snapshot")
     assert not trio.run(pod.try_restore, RecordingLog())
@@ -83,7 +83,7 @@ def test_a_backup_is_restored_when_it_has_arrived_and_only_once(tmp_path: Path) 
     file.write_text("whole")
     (tmp_path / "restored/left by a crash").mkdir(parents=True)
     (tmp_path / "data/identity").touch()
-    assert "restores own.snapshot when all members are empty" in pod.why_not_found(1)
+    assert "will restore own.snapshot once the data directories of all members are empty" in pod.why_not_found(1)
     assert trio.run(pod.try_restore, log)
     pod.change_data()
     assert [(one.name, one.read_text()) for one in (tmp_path / "data").iterdir()] == [("store", "whole")]
@@ -103,7 +103,7 @@ def test_a_backup_is_restored_when_it_has_arrived_and_only_once(tmp_path: Path) 
     file.unlink()
     assert "restore=locks-1/older.snapshot'" in again.why_not_found(1)
     (tmp_path / "backups/older.snapshot").unlink()
-    assert "lacks the backup" in again.why_not_found(1)
+    assert "does not have the backup" in again.why_not_found(1)
 
 
 def test_only_the_data_of_the_last_removed_member_is_kept(tmp_path: Path) -> None:
@@ -124,9 +124,9 @@ def test_a_waiting_pod_restarts_for_another_size_or_ca(tmp_path: Path) -> None:
     pod.ca.follow()
     assert not pod._why_outdated()
     write_ca(tmp_path / "given", new())
-    assert trio.run(pod.while_waiting) == "the next start takes the new CA"
+    assert trio.run(pod.while_waiting) == "the CA has changed, and the node must restart to use it"
     (tmp_path / "size").write_text("1")
-    assert trio.run(pod.while_waiting) == "the next start takes the new size"
+    assert trio.run(pod.while_waiting) == "the chart value 'size' has changed, and the node must restart to use it"
 
 
 def test_advice_has_the_size_of_now(tmp_path: Path) -> None:

@@ -111,7 +111,7 @@ def test_files_that_cannot_be_read_are_named(tmp_path: Path) -> None:
     reader, events = collector()
     cut, zipped, journal, binary = read_logs([str(tmp_path)], reader)
     assert events == EVENTS
-    assert cut.endswith("a.gz: it is cut off.")
+    assert cut.endswith("a.gz: the file is truncated.")
     assert "unpack" in zipped
     assert "-o json --all |" in journal
     assert binary.endswith("data.")
@@ -139,7 +139,7 @@ def test_the_command_prints_incidents_and_counts(tmp_path: Path, capsys: pytest.
         "cluster",
         "intervals",
     ]
-    assert "Skipped 1 foreign line." in err
+    assert "Skipped 1 unrecognized line." in err
     out, _ = run("--verbose")
     assert out.startswith("There is no log of")
     assert "│ n 1" in out
@@ -199,4 +199,4 @@ def test_changes_are_one_line_but_deletes_of_ranges_are_told(
     assert "bob" not in short
     assert run("--verbose").count("A client changed the access") == 2
     assert len(json.loads(run("-w", "json"))["changes"]) == len(logged)
-    assert "The cluster began with a restore" in run("--lock", "report")
+    assert "The cluster was created by a restore" in run("--lock", "report")

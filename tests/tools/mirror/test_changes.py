@@ -148,13 +148,15 @@ def test_revisions_are_whole_however_the_messages_are_cut(history: list[list[byt
 @pytest.mark.parametrize(("target", "key"), [(b"", b"cfg"), (b"coord/", b"cfgmirror/x")])
 def test_a_name_that_a_copy_cannot_have_is_refused(target: bytes, key: bytes) -> None:
     assert KeyMapping(b"cfg", target).target_key(b"cfg/a") == target + b"/a"
-    with pytest.raises(ValueError, match=f"'{key.decode()}' cannot become .* choose another --dest-prefix"):
+    with pytest.raises(
+        ValueError, match=f"'{key.decode()}' would get the invalid name .* choose another --dest-prefix"
+    ):
         KeyMapping(b"cfg", target).target_key(key)
 
 
 def test_a_foreign_value_is_no_checkpoint() -> None:
     for value in (b"", b"[]", b"{}", b'{"source":"x"}'):
-        with pytest.raises(ValueError, match="a key below 'coord/mirror/' is not from a mirror"):
+        with pytest.raises(ValueError, match="a key below 'coord/mirror/' is not a mirror's checkpoint"):
             Checkpoint.from_value(value)
 
 

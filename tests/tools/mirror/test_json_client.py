@@ -63,7 +63,7 @@ def answer(length: int, body: io.BytesIO) -> HTTPResponse:
 def test_an_answer_is_read_only_up_to_its_limit_and_only_whole() -> None:
     body = io.BytesIO(bytes(9 * MIB))
     with answer(9 * MIB, body) as response:
-        with pytest.raises(ResourceExhausted, match="more than 2 MiB"):
+        with pytest.raises(ResourceExhausted, match="larger than 2 MiB"):
             _body(response, 2 * MIB)
         assert body.tell() < 4 * MIB
     with answer(3, io.BytesIO(b"{}")) as response, pytest.raises(IncompleteRead):

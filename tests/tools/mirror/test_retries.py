@@ -190,7 +190,7 @@ def test_an_idle_watch_is_opened_again_without_a_word(run: Run) -> None:
     assert (run.target.values(), run.failures) == (run.source.values(), [])
 
 
-@pytest.mark.parametrize("why", ["went back from revision 2 to 1", "is another cluster now, 7"])
+@pytest.mark.parametrize("why", ["went back from revision 2 to 1", "is now a different cluster, with the id 7"])
 def test_a_source_that_comes_back_with_other_data_ends_the_mirror(run: Run, why: str) -> None:
     change = run.source.history.pop if "back" in why else lambda: setattr(run.source, "id", 7)
     with pytest.raises(CommandError, match=why) as refused:
@@ -207,9 +207,9 @@ def test_the_cutover_outlasts_a_restart_at_any_call(run: Run, calls_before: int)
 
 
 def test_the_cutover_names_a_lease_that_only_etcd_can_have() -> None:
-    with pytest.raises(CommandError, match="cannot have the lease -5") as refused:
+    with pytest.raises(CommandError, match="cannot import the lease -5") as refused:
         LeaseGranter(cast(Any, None), lambda _: 60, set()).need(-5)
-    assert refused.value.hint.startswith("stop its owner")
+    assert refused.value.hint.startswith("stop the lease's owner")
 
 
 def test_the_cutover_gives_up_on_a_source_that_stays_away(run: Run) -> None:

@@ -193,7 +193,7 @@ def test_a_damaged_query_raises_nothing_and_a_response_gets_no_response():
 def test_a_flag_out_of_range_is_refused(flag):
     status, _, said = run_here(["dns", flag], clean_environ())
     assert status == 128
-    assert f"{flag.partition('=')[0]} takes " in said.decode()
+    assert f"{flag.partition('=')[0]} must be between " in said.decode()
 
 
 if sys.platform == "linux":  # elsewhere, loopback has one address
@@ -392,7 +392,7 @@ async def test_host_names_are_resolved_in_the_background(coord_cluster):
             resolver["db"] = found
             await trio.sleep(wait_s + 0.1)
             assert await answer("db") == expected
-        assert said == ["Warning: the host db cannot be resolved: no luck", "the host db is resolved again"]
+        assert said == ["Warning: the host db cannot be resolved: no luck", "the host db can be resolved again"]
         await client.lease_revoke(7)
         await trio.sleep(1)
         asked = resolver.asked
@@ -456,7 +456,7 @@ async def test_no_name_is_denied_by_a_list_that_is_cut(coord_cluster, monkeypatc
         for _ in range(2):
             assert await answer("v2") == "NOERROR"
             await trio.sleep(names.LIST_AGE_S)
-    assert ["the list of services is too long" in text for text in said] == [True]
+    assert ["there are too many services to list" in text for text in said] == [True]
 
 
 @pytest.mark.slow

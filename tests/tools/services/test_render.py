@@ -68,18 +68,18 @@ def test_the_file_is_replaced_and_the_command_runs_only_after_a_change(render):
         ("{{ keys('app/')['__setitem__']('a', 1) }}", [], "unsafe"),
         ("{{ {'a': key('x')} | tojson }}", [], "the key 'x' does not exist"),
         ("\n{{ keys('app/').items }}", [], "template:2: 'dict object' has no attribute 'items'"),
-        ("new", ["--min-interval=-1s"], "--min-interval takes 0s or more"),
+        ("new", ["--min-interval=-1s"], "--min-interval cannot be negative"),
         ("{{ typo }}", [], "'typo' is undefined"),
         ("{{ key.__globals__ }}", [], "unsafe"),
         ("{% include 'file' %}", [], "no loader"),
-        ("{{ service('a/') }}", [], "cannot name a service"),
-        ("new", ["--check=grep -q old {}"], "the check has failed with status 1"),
+        ("{{ service('a/') }}", [], "is not a valid service name"),
+        ("new", ["--check=grep -q old {}"], "the check failed with exit status 1"),
         ("new", ["--check=sleep 600; : {}", "--exec-timeout=50ms"], "the check was killed"),
     ],
 )
 def test_a_failure_gets_one_sentence_and_changes_nothing(render, template, flags, why):
     status, said, content = render(template, *flags, "--", "touch", "ran")
-    assert (status, said.count("\n"), content) == (128 if "takes" in why else 1, 1, "old")
+    assert (status, said.count("\n"), content) == (128 if "--min-interval" in why else 1, 1, "old")
     assert why in said
     assert {path.name for path in Path().iterdir()} == {"file", "template"}
 
@@ -187,7 +187,7 @@ def test_a_command_that_is_due_is_tried_again_without_a_rendering(tmp_path, monk
     async def run(*_):
         runs.append(trio.current_time())
         if len(runs) < 3:
-            raise CommandError("the command has failed")
+            raise CommandError("the command failed")
 
     async def main():
         template = Template(tmp_path / "file", print)
@@ -205,7 +205,7 @@ def test_a_command_that_is_due_is_tried_again_without_a_rendering(tmp_path, monk
     assert len(runs) == 3
     assert runs[0] <= renderer.PAUSE_S
     assert all(pause_s <= later - earlier <= pause_s + 1 for earlier, later in pairwise(runs))
-    assert said == ["Warning: the command has failed", "the command has succeeded"]
+    assert said == ["Warning: the command failed", "the command has succeeded"]
     assert not (tmp_path / ".file.due").exists()
 
 
@@ -301,7 +301,9 @@ def test_a_template_is_read_again_and_a_broken_one_leaves_the_last(tmp_path):
     for damage in (lambda: path.write_text("{% for %}"), path.unlink):
         damage()
         template.reload()
-        assert said.pop().startswith(f"Warning: the last template stays: {path}")
+        assert said.pop().startswith(
+            f"Warning: cannot reload the template, so the previous version is still used: {path}"
+        )
         assert (template.render(None), reloaded.is_set()) == (b"first", False)
     path.write_text("second")
     template.reload()
@@ -315,7 +317,7 @@ def test_a_dial_timeout_ends_a_single_rendering(tmp_path):
         absent.bind(("127.0.0.1", 0))
         status, _, said = run_here(words, clean_environ(COORD_ENDPOINTS=f"127.0.0.1:{absent.getsockname()[1]}"))
     assert status == 1
-    assert b"no endpoint reached within 0.1 s" in said
+    assert b"no endpoint could be reached within 0.1 s" in said
 
 
 def test_an_instance_adds_no_line_and_no_statement(client, render):
@@ -353,7 +355,7 @@ def test_a_failed_template_and_a_failed_command_are_tried_again(client, coord_en
             nursery.start_soon(renderer.keep_rendering, nullcontext(other), template, target, 0, said.send_nowait)
             assert "does not exist" in await lines.receive()
             client.put("late", b"new")
-            assert "the command has failed" in await lines.receive()
+            assert "the command failed" in await lines.receive()
             assert "up to date" in await lines.receive()
             nursery.cancel_scope.cancel()
 
