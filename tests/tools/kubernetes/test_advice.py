@@ -1,20 +1,17 @@
 """A pod's log has no advice that works only on a host."""
 
-import ast
 import re
 from collections.abc import Iterator
-from pathlib import Path
 
 import pytest
 
-import coord
 from coord.errors import DamageError, DataDirError
 from coord.reasons import Reason, ReasonCode, code_of
 from coord.store.layout import REMEDY
-from coord.tools.kubernetes.advice import _REMEDIES, Advice
+from coord.tools.kubernetes.advice import _EARLIER_DATA_DIR, _EARLIER_STOP_AND_MOVE, _REMEDIES, Advice
 from coord.tools.kubernetes.release import Release
+from tests.source_texts import SOURCE, texts_of
 
-SOURCE = Path(coord.__file__).parent
 ADVICE = Advice(Release("locks", "infra"), "locks-1", lambda: 5)
 FOR_HOSTS = re.compile(
     r"systemctl|ReadWritePaths|coord (recover|invite|renumber|init|member (add|remove|update)|snapshot restore)"
@@ -31,18 +28,6 @@ NOT_IN_A_POD = {
 }
 
 
-def texts_of(file: Path) -> Iterator[str]:
-    """Yield the texts that a file can put into a message. A variable part stands as X."""
-    tree = ast.parse(file.read_text())
-    docstrings = [node.value for node in ast.walk(tree) if isinstance(node, ast.Expr)]
-    parts = [part for node in ast.walk(tree) if isinstance(node, ast.JoinedStr) for part in node.values]
-    for node in set(ast.walk(tree)).difference(docstrings, parts):
-        if isinstance(node, ast.JoinedStr):
-            yield "".join(part.value if isinstance(part, ast.Constant) else "X" for part in node.values)
-        elif isinstance(node, ast.Constant) and isinstance(node.value, str):
-            yield node.value
-
-
 def texts_of_a_node() -> Iterator[tuple[str, str]]:
     files = [file for package in ("node", "server", "store", "wal") for file in (SOURCE / package).rglob("*.py")]
     for file in (*files, SOURCE / "disk.py"):
@@ -55,25 +40,28 @@ def texts_of_a_node() -> Iterator[tuple[str, str]]:
 def test_all_advice_for_hosts_is_replaced_and_each_replacement_is_needed() -> None:
     texts = list(texts_of_a_node())
     # The first is only put into the middle of other advice. The second tells what has happened.
-    exempt = "replace the member with 'coord member remove'", "cluster {chosen:x} goes on in place of"
+    exempt = "replace the member with 'coord member remove'", "'coord recover --resume' chose cluster {chosen:x}"
     assert [one for one in texts if not one[1].startswith(exempt) and FOR_HOSTS.search(ADVICE.reword(one[1]))] == []
-    joined = "\n".join(text for _, text in texts) + "replace it, then run"
-    assert [start for start in _REMEDIES if not re.search(start, joined)] == []
+    joined = "\n".join(text for _, text in texts)
+    # Each alternative of a pattern must match, apart from those that only earlier releases write.
+    starts = {start for pattern in _REMEDIES for start in pattern.split("|")}
+    earlier = set(map(re.escape, (*_EARLIER_DATA_DIR, _EARLIER_STOP_AND_MOVE)))
+    assert [start for start in starts - earlier if not re.search(start, joined)] == []
 
 
 def test_advice_names_the_release_and_the_pod() -> None:
     fields = ADVICE.in_fields("node.process.failed", {"actor": "node", "error": DamageError(f"page 7; {REMEDY}")})
     assert fields == {
         "actor": "node",
-        "error": "DamageError: page 7; this member's data is damaged: if another pod is ready, run 'kubectl -n infra "
-        "delete pvc/data-locks-1 pod/locks-1 --wait=false', and the pod gets the data from the others. If none is, or "
-        "this is the only member, keep the volume, which may have the last copy, and see 'Restore a backup' in "
-        "kubernetes.md of the manual",
+        "error": "DamageError: page 7; this member's data is corrupt: if another pod is ready, run 'kubectl -n infra "
+        "delete pvc/data-locks-1 pod/locks-1 --wait=false', and the pod then copies the data from the other members. "
+        "If no other pod is ready, or this is the only member, keep the volume, which may have the last copy of the "
+        "data, and see 'Restore a backup' in kubernetes.md of the manual",
     }
 
 
 def test_no_claim_is_to_be_deleted_without_a_condition() -> None:
-    conditions = "if another pod is ready|only if a pod that stays has all the data|Only if that succeeds"
+    conditions = "if another pod is ready|only if one of the remaining pods has all the data|Only if that succeeds"
     deleting = [remedy for remedy in _REMEDIES.values() if "delete pvc" in remedy]
     assert deleting
     assert [remedy for remedy in deleting if not re.search(conditions, remedy)] == []
@@ -82,7 +70,7 @@ def test_no_claim_is_to_be_deleted_without_a_condition() -> None:
 def test_each_of_several_reasons_is_changed() -> None:
     reasons = ["no member has this URL: add it with 'coord member add NAME'", "n2 is empty"]
     first, second = ADVICE.in_fields("node.arrival.waiting", {"reasons": reasons})["reasons"]
-    assert first.startswith("no member has this URL: only the chart's value size adds members")
+    assert first.startswith("no member has this URL: members can only be added by raising the chart value 'size'")
     assert first.endswith("'kubectl -n infra scale statefulset/locks --replicas=5'")
     assert second == "n2 is empty"
 
