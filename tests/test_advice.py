@@ -32,21 +32,25 @@ def test_an_empty_node_must_keep_its_lists_of_members_and_keys(tmp_path: Path) -
     config = ServeConfig(ca_key_file="ca.key", members_file=str(tmp_path / "members"))
     for path in (Path(config.members_file), config.host_files.member_keys):
         path.write_text("rubbish")
-    with pytest.raises(ValueError, match=r"is no list of members: .* only if this node still has its data"):
+    with pytest.raises(ValueError, match=r"is not a valid members file: .* only if this node still has its data"):
         read_members(Path(config.members_file))
     with pytest.raises(ConfigError, match=r"cannot be used: .* only if this node still has its data"):
         read_member_keys(config)
 
 
 def test_a_damaged_member_is_replaced_only_while_the_others_have_a_leader() -> None:
-    assert "only while the others have a leader" in str(missing(1))
+    assert "only while the other members have a leader" in str(missing(1))
 
 
 def test_a_clone_must_not_take_the_address_of_its_member() -> None:
-    assert "if this is a copy of its machine, stop it, and change no address" in unheard_warning(N1)
+    assert "if this machine is a copy of the member's, stop this node and do not change any address" in unheard_warning(
+        N1
+    )
 
 
 def test_a_running_member_is_stopped_only_if_the_cluster_can_spare_it() -> None:
     server = SimpleNamespace(node=SimpleNamespace(member_id=1, machine=SimpleNamespace(members={1: N1})))
-    with pytest.raises(join.RefusedError, match="stop it first, if the others are a majority without it"):
+    with pytest.raises(
+        join.RefusedError, match="stop it first, but only if the other members form a majority without it"
+    ):
         join.JoinService._check_free(server, SimpleNamespace(replaces=1), "n1", None)

@@ -25,7 +25,7 @@ def test_stored_json_is_human_readable() -> None:
 
 @pytest.mark.parametrize("value", [b"", b"green", b"\xff", b"{", b"NaN", b"[" * 100_000])
 def test_the_error_for_invalid_json_names_the_key(value: bytes) -> None:
-    with pytest.raises(ValueError, match=r"^the value of cfg/limits is no JSON: [^\n]+$"):
+    with pytest.raises(ValueError, match=r"^the value of cfg/limits is not valid JSON: [^\n]+$"):
         pair(value).json()
 
 

@@ -61,7 +61,7 @@ def test_a_printed_time_is_read_again() -> None:
 
 @pytest.mark.parametrize("text", ["0", "08:05 XYZ", "08:05+01:00 UTC", "99999999w"])
 def test_an_unclear_zone_and_a_time_outside_the_calendar_are_refused(text: str) -> None:
-    with pytest.raises(ValueError, match="allowed is"):
+    with pytest.raises(ValueError, match="expected a time such as"):
         parse_time_ms(text, NOW_MS)
 
 

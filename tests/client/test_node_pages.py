@@ -105,7 +105,7 @@ def test_a_page_needs_the_permission_and_the_order_of_keys() -> None:
         assert await ann.request(Method.RANGE_PAGE, [b"app/", b"app0"]) == [[], False, 0]
         with pytest.raises(PermissionDenied):
             await ann.request(Method.RANGE_PAGE, [b"app/", b"b"])
-        with pytest.raises(InvalidArgument, match="send a range"):
+        with pytest.raises(InvalidArgument, match="use a plain range request"):
             await ann.request(Method.RANGE_PAGE, [b"app/", b"app0", 0, 0, 2])
 
     play(scenario, test_users.host())

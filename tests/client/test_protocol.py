@@ -131,7 +131,7 @@ def test_compares_read_like_comparisons() -> None:
 
 
 def test_a_compare_is_no_truth_value_and_takes_its_own_kind_only() -> None:
-    with pytest.raises(TypeError, match="evaluated by the cluster"):
+    with pytest.raises(TypeError, match="only the cluster can evaluate it"):
         bool(coord.version("k") == 1)
     for wrong in (
         lambda: coord.value("k") == "text",

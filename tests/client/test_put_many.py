@@ -83,7 +83,9 @@ def test_failed_puts_do_not_affect_the_others() -> None:
         async with a_client(network) as client:
             await client.put("first", b"")
             node.refusals = [no_leader(), NotFound("gone")]
-            with pytest.raises(PutsFailed, match=r"1 of 3 puts failed, the first of b'k1': gone") as failed:
+            with pytest.raises(
+                PutsFailed, match=r"1 of 3 puts failed; the first failure was for the key b'k1': gone"
+            ) as failed:
                 await client.put_many(pairs(3))
             first, second, third = failed.value.outcomes
             # The two other puts were refused and not applied, so they are sent again.
@@ -178,8 +180,8 @@ def test_all_puts_share_one_task_step() -> None:
 def test_invalid_input_is_refused_before_any_put_is_sent() -> None:
     with pytest.raises(ValueError, match="key b'a' is given twice"):
         put_many_arguments([("a", b"1"), (b"a", b"2")], 0)
-    with pytest.raises(ValueError, match="more than 10000 puts"):
+    with pytest.raises(ValueError, match="at most 10000 keys"):
         put_many_arguments(pairs(PUTS_AT_ONCE_MAX + 1), 0)
     assert len(put_many_arguments(pairs(PUTS_AT_ONCE_MAX), 0)) == PUTS_AT_ONCE_MAX
-    with pytest.raises(TypeError, match="a value is bytes"):
+    with pytest.raises(TypeError, match="a value must be bytes"):
         put_many_arguments([("a", "text")], 0)  # type: ignore[list-item]

@@ -202,7 +202,7 @@ def test_malformed_events_end_the_connection(monkeypatch: pytest.MonkeyPatch) ->
             scenario.answer()
             session.send(encode([kind, node.cluster_id, node.member_id, 3, 0, [[0, 7, LARGE_VALUE]]]))
             await trio.sleep(5)
-            assert [why for why in whys if "not a message of coord.v1" in why]
+            assert [why for why in whys if "not valid in the protocol coord.v1" in why]
             assert len(scenario.network.dialed) > dialed
             scenario.node.put(b"k", b"")
             await run_until_idle()

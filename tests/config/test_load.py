@@ -91,13 +91,13 @@ def test_an_empty_variable_is_unset() -> None:
 
 def test_an_error_names_option_value_source_and_what_is_allowed() -> None:
     assert mistakes({"heartbeat-interval": "soon"}) == [
-        '--heartbeat-interval is "soon" (given as a flag); allowed is a duration such as 150ms, 10s or 1h30m'
+        '--heartbeat-interval is "soon" (given as a flag); expected a duration such as 150ms, 10s or 1h30m'
     ]
     assert mistakes({}, {"COORD_MAX_TXN_OPS": "-1"}) == [
-        '--max-txn-ops is "-1" (from COORD_MAX_TXN_OPS); allowed is a whole number from 1 to 10000'
+        '--max-txn-ops is "-1" (from COORD_MAX_TXN_OPS); expected a whole number from 1 to 10000'
     ]
     assert mistakes({"config-file": "c.toml"}, file='log-level = "loud"') == [
-        '--log-level is "loud" (from c.toml); allowed is one of debug, info, warn, error'
+        '--log-level is "loud" (from c.toml); expected one of debug, info, warn, error'
     ]
 
 
@@ -107,12 +107,12 @@ def test_all_mistakes_are_reported_at_once() -> None:
 
 def test_unknown_options_are_refused_with_a_suggestion() -> None:
     assert mistakes({"config-file": "c.toml"}, file="data_dir = 1") == [
-        "c.toml: data_dir is no option; is data-dir meant?"
+        "c.toml: data_dir is not a known option; did you mean data-dir?"
     ]
-    assert mistakes({"nonsense": "red"}) == ["--nonsense is no option; `coord serve --help` lists them"]
-    assert "no option" in mistakes({"config-file": "c.toml"}, file='config-file = "d"')[0]
+    assert mistakes({"nonsense": "red"}) == ["--nonsense is not a known option; `coord serve --help` lists all options"]
+    assert "not a known option" in mistakes({"config-file": "c.toml"}, file='config-file = "d"')[0]
     assert mistakes({"config-file": "c.toml"}, file="force-new-cluster = true") == [
-        "c.toml: force-new-cluster is no option; 'coord recover' does that, once"
+        "c.toml: force-new-cluster is not a known option; to force a new cluster, run 'coord recover' once instead"
     ]
 
 
@@ -141,26 +141,26 @@ def test_unknown_environment_variables_are_reported() -> None:
     ("flags", "expected"),
     [
         ({"election-timeout": "499ms"}, "--election-timeout"),
-        ({"heartbeat-interval": "201ms"}, "--election-timeout is 1s (by default); allowed is 1005ms or more"),
+        ({"heartbeat-interval": "201ms"}, "--election-timeout is 1s (by default); it must be at least 1005ms"),
         ({"listen-client-urls": "http://10.0.0.1:7379"}, "--insecure"),
         ({"listen-peer-urls": "http://[::]:7380", "insecure": "true"}, "--initial-advertise-peer-urls"),
         ({"listen-client-urls": "http://node.example:7379", "insecure": True}, "not the name node.example"),
-        ({"listen-peer-urls": "http://127.0.0.1:7379"}, "other than those for clients"),
-        ({"initial-cluster": "other=http://127.0.0.1:7380"}, "it has to name this member, --name default"),
+        ({"listen-peer-urls": "http://127.0.0.1:7379"}, "is already used by --listen-client-urls"),
+        ({"initial-cluster": "other=http://127.0.0.1:7380"}, "it must include this member, --name default"),
         (
             {"initial-cluster": "default=http://127.0.0.1:9"},
             "--initial-advertise-peer-urls: http://127.0.0.1:7380",
         ),
         (
             {"initial-cluster": "default=http://127.0.0.1:7380,n2=http://127.0.0.1:7380"},
-            "each peer URL belongs to one member",
+            "each URL must belong to exactly one member",
         ),
-        ({"initial-cluster-state": "existing"}, "--initial-cluster with the other members"),
+        ({"initial-cluster-state": "existing"}, "--initial-cluster must also list the other members"),
         ({"auto-compaction-mode": "revision", "auto-compaction-retention": "1h"}, "a number of revisions"),
-        ({"auto-compaction-retention": "-1"}, "a plain number is hours"),
+        ({"auto-compaction-retention": "-1"}, "a number without a unit means hours"),
         ({"listen-client-urls": "https://127.0.0.1:1"}, "needs --cert-file and --key-file"),
         ({"listen-client-urls": "http://127.0.0.1"}, "URLs such as"),
-        ({"listen-client-urls": "http://127.0.0.1:1,http://127.0.0.1:1"}, "each URL once"),
+        ({"listen-client-urls": "http://127.0.0.1:1,http://127.0.0.1:1"}, "URLs without duplicates"),
         ({"listen-client-urls": "http://127.0.0.1:1/x"}, "URLs such as"),
         ({"host-whitelist": "http://a"}, "host names without scheme"),
         ({"initial-cluster": "http://a:1"}, "n1=http://10.0.0.1:7380"),
@@ -216,7 +216,7 @@ def test_certificate_checks_without_a_ca_are_refused(option: str) -> None:
 
 @pytest.mark.parametrize("flags", [PEER_FILES, {"peer-client-key-file": "k"}])
 def test_a_peer_client_certificate_needs_its_key_and_the_peer_certificate(flags: dict[str, object]) -> None:
-    assert "it goes together with" in mistakes({**flags, "peer-client-cert-file": "c"})[0]
+    assert "must be set together" in mistakes({**flags, "peer-client-cert-file": "c"})[0]
 
 
 def test_the_log_level_cannot_hide_audit_events() -> None:
@@ -228,7 +228,7 @@ def test_the_archive_must_be_outside_the_data_directory() -> None:
     assert load({"archive-dir": "/backup"}, {"COORD_DATA_DIR": "/data"}, no_file).archive_dir == "/backup"
     assert load({}, {"COORD_ARCHIVE_DIR": "/data2"}, no_file).archive_dir == "/data2"
     for inside in ("/data", "/data/archive"):
-        with pytest.raises(ConfigError, match=r"--archive-dir.*allowed are directories outside --data-dir /data"):
+        with pytest.raises(ConfigError, match=r"--archive-dir.*it must be outside --data-dir /data"):
             load({"archive-dir": inside, "data-dir": "/data"}, {}, no_file)
 
 

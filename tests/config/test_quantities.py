@@ -21,7 +21,7 @@ def test_a_duration_means_the_same_everywhere(text: str, seconds: int) -> None:
 
 def test_a_count_keeps_its_unit_and_is_never_rounded() -> None:
     assert (TTL.read("30"), TTL.read("0x1d"), days_value("30"), days_value("2w")) == (30, 29, 30, 14)
-    with pytest.raises(ValueError, match="no whole number of seconds"):
+    with pytest.raises(ValueError, match="not a whole number of seconds"):
         TTL.read("1500ms")
 
 

@@ -40,12 +40,12 @@ def test_encoding_and_line_endings_do_not_change_the_config(data: bytes) -> None
 @pytest.mark.parametrize(
     ("data", "message"),
     [
-        (TEXT.encode("cp1252"), "line 3 is not UTF-8; save the file in that encoding"),
+        (TEXT.encode("cp1252"), "line 3 is not valid UTF-8; save the file as UTF-8"),
         ("name = 'n1'\n".encode("utf-16-le"), "save the file as UTF-8"),
-        ("# “fine”\nname = “n1”\n".encode(), r"line 2 has '\\u201c' .* type a plain \" instead"),
-        ("name\u00a0= 'n1'\n".encode(), r"line 1 has '\\xa0' .* type a blank instead"),
-        (b'data-dir = "/var/lib/coord "\n', "without a blank before or behind it: take that out"),
-        (b"election-timeout = 5\n", "without a unit 5 is milliseconds: is 5s meant"),
+        ("# “fine”\nname = “n1”\n".encode(), r"line 2 contains the character '\\u201c', .* type a plain \" instead"),
+        ("name\u00a0= 'n1'\n".encode(), r"line 1 contains the character '\\xa0', .* type a blank instead"),
+        (b'data-dir = "/var/lib/coord "\n', "without leading or trailing whitespace"),
+        (b"election-timeout = 5\n", "without a unit, 5 means milliseconds: did you mean 5s"),
     ],
 )
 def test_an_unreadable_file_is_reported_with_the_remedy(data: bytes, message: str) -> None:

@@ -75,7 +75,7 @@ def test_a_backup_is_kept_only_for_a_client_that_reconnects() -> None:
         await again.request(Method.SNAPSHOT, [resumed])
         await trio.sleep(BACKUP_DISCONNECTED_S + 1)
         assert (await again.request(Method.SNAPSHOT, [resumed]))[0] == resumed
-        with pytest.raises(FailedPrecondition, match="does not have that backup"):
+        with pytest.raises(FailedPrecondition, match="does not have the requested backup"):
             await again.request(Method.SNAPSHOT, [left])
 
     play(scenario)

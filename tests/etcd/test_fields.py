@@ -81,7 +81,7 @@ ROWS: list[tuple[str, Request, Any]] = [
          asks(Method.TXN, compares=[[target, 2, b"a", b"b" if operand == B else operand, b"b"]]))
         for target, (name, operand) in enumerate(_OPERANDS.items())
     ),
-    ("kv/txn", {"compare": [{"key": A, "value": B}]}, "operand of another target"),
+    ("kv/txn", {"compare": [{"key": A, "value": B}]}, "operand is for a different target"),
     ("kv/txn", {"compare": [{"key": A, "version": 0, "lease": 0}]}, "not both"),
     ("kv/txn", {"success": [_OPERATIONS[0] | _OPERATIONS[1]]}, "not both"),
     ("kv/txn", {"success": _OPERATIONS, "failure": [{"request_txn": {}}]},
@@ -137,8 +137,8 @@ ROWS: list[tuple[str, Request, Any]] = [
     ("election/proclaim", {"leader": LEADER, "value": B},
      asks(Op.TXN, compares=_STILL, success=[[1, [b"a/7", b"b", 0, False, False, True]]])),
     ("election/resign", {"leader": LEADER}, asks(Op.TXN, compares=_STILL, success=[[2, [b"a/7"]]])),
-    ("election/resign", {"leader": LEADER | {"name": B}}, "not that of its name and lease"),
-    ("election/resign", {"leader": LEADER | {"lease": 8}}, "not that of its name and lease"),
+    ("election/resign", {"leader": LEADER | {"name": B}}, "does not match its name and lease"),
+    ("election/resign", {"leader": LEADER | {"lease": 8}}, "does not match its name and lease"),
 ]
 # fmt: on
 GRPC_ROWS: list[tuple[str, list[Any]]] = [
@@ -249,5 +249,5 @@ def test_only_unknown_fields_of_protobuf_are_ignored() -> None:
     for unknown in (b"\x78\x01", b"\x7a\x01a", b"\x7d" + b"\xff" * 4, b"\x79" + b"\xff" * 8):
         assert read("PutRequest", put + unknown) == read("PutRequest", put)
     for lease in (b"\x1a\x01\x07", b"\x19" + bytes(8)):
-        with pytest.raises(DecodeError, match="lease of a PutRequest has the wrong wire type"):
+        with pytest.raises(DecodeError, match="lease of the protobuf message PutRequest has the wrong wire type"):
             read("PutRequest", put + lease)

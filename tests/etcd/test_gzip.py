@@ -56,7 +56,7 @@ WRONG = {
     "no gzip": (b"plain text", "13", "failed to read decompressed data"),
     "cut": (PUT[:-4], "13", "unexpected EOF"),
     "wrong checksum": (PUT[:-8] + bytes(8), "13", "failed to read decompressed data"),
-    "more behind it": (PUT + PUT, "13", "data follows"),
+    "more behind it": (PUT + PUT, "13", "extra data after the end"),
 }
 
 

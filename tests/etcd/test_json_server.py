@@ -94,7 +94,9 @@ def test_a_message_is_read_as_it_was_written() -> None:
 
 def test_transaction_nesting_is_bounded() -> None:
     deep = '{"success":[{"request_txn":' * TXN_DEPTH_MAX + '{"success":[{"request_put":{}}]}' + "}]}" * TXN_DEPTH_MAX
-    with pytest.raises(InvalidArgument, match=f"the last of {TXN_DEPTH_MAX} levels"):
+    with pytest.raises(
+        InvalidArgument, match=f"nested too deeply; transactions can have at most {TXN_DEPTH_MAX} levels"
+    ):
         JsonEncoding(FakeNode()).read("TxnRequest", deep.encode())
 
 

@@ -105,7 +105,7 @@ def test_a_call_that_ends_without_a_request_does_not_wait(path: str) -> None:
         client = GrpcClient(node)
         stream = client.call(**{":path": path})
         await client.run(0.1)
-        assert "without a request" in client.answers[stream].status[1]
+        assert "without sending a request" in client.answers[stream].status[1]
 
     play(scenario)
 

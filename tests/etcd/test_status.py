@@ -41,7 +41,7 @@ KNOWN_TO_CLIENTS = {
         (errors.no_space(), (8, "etcdserver: mvcc: database space exceeded", "")),
         (errors.too_many_requests(), (2, "etcdserver: too many requests", "")),
         (conf_change.unhealthy("n2 is down"), (14, "etcdserver: unhealthy cluster", "n2 is down")),
-        (conf_change.transfer_failed(10), (2, f"{TIMED_OUT}, leader transfer took too long", "member a leads")),
+        (conf_change.transfer_failed(10), (2, f"{TIMED_OUT}, leader transfer took too long", "member a is the leader")),
         (errors.not_joined(), (14, BEHIND, errors.not_joined().text)),
         (OutcomeUnknown(f"{TIMED_OUT}: it may be applied"), (14, TIMED_OUT, "it may be applied")),
         (OutcomeUnknown("etcdserver: no leader"), (14, AFTER_FAILOVER, "etcdserver: no leader")),

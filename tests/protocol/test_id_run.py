@@ -40,7 +40,10 @@ def test_a_run_of_ids_comes_out_as_ids_with_their_timeout() -> None:
 def test_a_run_of_ids_for_other_writes_is_refused_by_each_of_its_ids() -> None:
     refused = message([7, 0, 3], 2)
     assert isinstance(refused, Refused)
-    assert (refused.ids, refused.error.text) == ([7, 8, 9], "coord: 3 ids for 2 writes")
+    assert (refused.ids, refused.error.text) == (
+        [7, 8, 9],
+        "coord: malformed writes message: it has 3 request ids for 2 writes",
+    )
 
 
 def test_a_few_bytes_are_not_answered_by_many_refusals() -> None:
@@ -48,7 +51,7 @@ def test_a_few_bytes_are_not_answered_by_many_refusals() -> None:
         refused = decode_message(encode(message))
         assert isinstance(refused, Refused)
         assert refused.ids == []
-        assert "needs a body of as many writes" in refused.error.text
+        assert "its body must have the same number of writes" in refused.error.text
 
 
 @pytest.mark.parametrize(
@@ -96,10 +99,10 @@ def test_a_reply_to_more_ids_than_can_be_open_is_malformed() -> None:
     assert isinstance(decoded, client_protocol.Frame)
     assert len(decoded.items) == REQUESTS_OPEN_PER_CONNECTION
     frame[5] = [[1, 2, None, None, REQUESTS_OPEN_PER_CONNECTION + 1]]
-    with pytest.raises(ProtocolViolation, match="can be open"):
+    with pytest.raises(ProtocolViolation, match="the most that can be pending"):
         client_protocol.decode_message(encode(frame))
     frame[5] = [[1, 2, None, None, REQUESTS_OPEN_PER_CONNECTION // 2 + 1]] * 2
-    with pytest.raises(ProtocolViolation, match="can be open"):
+    with pytest.raises(ProtocolViolation, match="the most that can be pending"):
         client_protocol.decode_message(encode(frame))
     for count in (None, b"", [], 1.5):
         with pytest.raises(ProtocolViolation):

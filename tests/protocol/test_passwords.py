@@ -35,9 +35,9 @@ def test_a_password_that_bcrypt_would_cut_is_refused() -> None:
     longest = "ä" * 36
     hashed = hash_password(longest, SALT)
     assert is_password(longest, hashed)
-    with pytest.raises(InvalidArgument, match="a password has at most 72 bytes, not 73"):
+    with pytest.raises(InvalidArgument, match="a password must be at most 72 bytes long, but this one has 73"):
         hash_password(longest + "x", SALT)
-    with pytest.raises(InvalidArgument, match="zero bytes"):
+    with pytest.raises(InvalidArgument, match="NUL bytes"):
         hash_password("a\0b", SALT)
     assert not is_password("a\0b", hashed)
 

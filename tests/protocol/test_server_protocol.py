@@ -68,7 +68,7 @@ def test_a_run_of_puts_comes_out_as_it_was_sent() -> None:
     assert SCHEMA.allows("client-message", decode(data))
     assert decode_message(data) == Writes(77, 1, [(1, 0), (2, 0)], encode(run), run)
     three = encode([2, 77, 1, [[1, 0], [2, 0], [3, 0]], encode(run)])
-    assert error_of(decode_message(three)).text == "coord: 3 ids for 2 writes"
+    assert error_of(decode_message(three)).text == "coord: malformed writes message: it has 3 request ids for 2 writes"
 
 
 def test_requests_come_out_in_order() -> None:
@@ -91,14 +91,14 @@ def test_hello_is_decoded(wire: list[Any], message: ClientHello) -> None:
     [
         (b"", Code.INVALID_ARGUMENT, "malformed CBOR"),
         (b"\xff", Code.INVALID_ARGUMENT, "malformed CBOR"),
-        (encode([1, []]) + b"\0", Code.INVALID_ARGUMENT, "bytes follow"),
+        (encode([1, []]) + b"\0", Code.INVALID_ARGUMENT, "unexpected bytes after the end"),
         (b"\x9f\x01\xff", Code.INVALID_ARGUMENT, "malformed CBOR"),
         (b"\xc1\x01", Code.INVALID_ARGUMENT, "malformed CBOR"),
         (b"\x81" * (CBOR_DEPTH_MAX + 1) + b"\x01", Code.INVALID_ARGUMENT, "malformed CBOR"),
         (encode(7), Code.INVALID_ARGUMENT, "must be an array, not the integer 7"),
         (encode([]), Code.INVALID_ARGUMENT, "must be an array"),
         (cbor2.dumps({"a": 1}), Code.INVALID_ARGUMENT, "must be an array, not a dict"),
-        (encode([9]), Code.UNIMPLEMENTED, "no message of kind 9"),
+        (encode([9]), Code.UNIMPLEMENTED, "does not support messages of kind 9"),
         (encode(["1", []]), Code.INVALID_ARGUMENT, "must be an integer, not a text string"),
         (cbor2.dumps([1.0, []]), Code.INVALID_ARGUMENT, "a float (1.0): send an integer"),
         (encode([True, []]), Code.INVALID_ARGUMENT, "must be an integer, not a boolean"),
@@ -109,9 +109,9 @@ def test_hello_is_decoded(wire: list[Any], message: ClientHello) -> None:
         (encode([2, 0, 0, [[1]], encode([PUT])]), Code.INVALID_ARGUMENT, "a writes message must be"),
         (encode([2, 0, 0, [[-1, 0]], encode([PUT])]), Code.INVALID_ARGUMENT, "a writes message must be"),
         (encode([0, 1]), Code.INVALID_ARGUMENT, "hello must have"),
-        (encode([0, 0, "x"]), Code.INVALID_ARGUMENT, "versions begin with 1"),
-        (encode([0, 1, b"x"]), Code.INVALID_ARGUMENT, "must be text, not a byte string"),
-        (encode([0, 1, "x", 0, 0]), Code.UNIMPLEMENTED, "no item 5 of hello"),
+        (encode([0, 0, "x"]), Code.INVALID_ARGUMENT, "version in the hello message must be at least 1"),
+        (encode([0, 1, b"x"]), Code.INVALID_ARGUMENT, "must be a string, not a byte string"),
+        (encode([0, 1, "x", 0, 0]), Code.UNIMPLEMENTED, "hello has more than the 4 items"),
     ],
 )
 def test_message_without_readable_ids_is_answered_by_id_0(data: bytes, code: Code, part: str) -> None:
@@ -129,19 +129,23 @@ def test_message_without_readable_ids_is_answered_by_id_0(data: bytes, code: Cod
         (writes(PUT, client=-1), Code.INVALID_ARGUMENT, "client must be an unsigned integer"),
         (writes(PUT, low="1"), Code.INVALID_ARGUMENT, "low must be an unsigned integer"),
         (encode([2, 0, 0, [[1, 0]]]), Code.INVALID_ARGUMENT, "writes must have 5 items"),
-        (encode([2, 0, 0, [[1, 0]], encode([PUT]), [], 1]), Code.UNIMPLEMENTED, "no item 7 of writes"),
-        (waiting(1), Code.INVALID_ARGUMENT, "item 6 of writes must be an array"),
-        (waiting([[0, 0, 1, False]], [0, b"a/1", b""]), Code.INVALID_ARGUMENT, "each leased put"),
+        (encode([2, 0, 0, [[1, 0]], encode([PUT]), [], 1]), Code.UNIMPLEMENTED, "writes has more than the 6 items"),
+        (waiting(1), Code.INVALID_ARGUMENT, "item 6 of a writes message must be an array"),
+        (waiting([[0, 0, 1, False]], [0, b"a/1", b""]), Code.INVALID_ARGUMENT, "each put that has a lease"),
         (waiting([[0, 0, 1, False]], [PUT]), Code.INVALID_ARGUMENT, "write 0 must be a put with a lease"),
         (waiting([[1, 0, 1, False]]), Code.INVALID_ARGUMENT, "write 1 must be a put with a lease"),
-        (waiting([[0, 0, 1]]), Code.INVALID_ARGUMENT, "put-wait lacks tries_once"),
-        (waiting([[0, 0, 0, False]]), Code.INVALID_ARGUMENT, "at least one permit"),
+        (waiting([[0, 0, 1]]), Code.INVALID_ARGUMENT, "put-wait is missing the field 'tries_once'"),
+        (
+            waiting([[0, 0, 0, False]]),
+            Code.INVALID_ARGUMENT,
+            "permits in a request to wait for a lock must be at least 1",
+        ),
         (encode([2, 0, 0, [[1, 0]], [PUT]]), Code.INVALID_ARGUMENT, "must be a byte string, not an array"),
-        (encode([2, 0, 0, [[1, 0]], b"\xff"]), Code.INVALID_ARGUMENT, "the body of writes: malformed CBOR"),
-        (encode([2, 0, 0, [[1, 0]], b""]), Code.INVALID_ARGUMENT, "the body of writes: malformed CBOR"),
-        (writes(PUT, PUT, ids=[[1, 0]]), Code.INVALID_ARGUMENT, "1 ids for 2 writes"),
+        (encode([2, 0, 0, [[1, 0]], b"\xff"]), Code.INVALID_ARGUMENT, "the body of a writes message: malformed CBOR"),
+        (encode([2, 0, 0, [[1, 0]], b""]), Code.INVALID_ARGUMENT, "the body of a writes message: malformed CBOR"),
+        (writes(PUT, PUT, ids=[[1, 0]]), Code.INVALID_ARGUMENT, "1 request ids for 2 writes"),
         (writes([1, 1, None], ids=[[1, 0]]), Code.INVALID_ARGUMENT, "a write must be an array"),
-        (writes([1, 1, None, [], 0], ids=[[1, 0]]), Code.UNIMPLEMENTED, "no item 5 of a write"),
+        (writes([1, 1, None, [], 0], ids=[[1, 0]]), Code.UNIMPLEMENTED, "a write has more than the 4 items"),
     ],
 )
 def test_broken_writes_are_answered_by_their_ids(data: bytes, code: Code, part: str) -> None:
@@ -161,7 +165,7 @@ def test_broken_writes_are_answered_by_their_ids(data: bytes, code: Code, part: 
         (["a", 20, 0, []], 0, Code.INVALID_ARGUMENT, "the id of a request"),
         ([-1, 20, 0, []], 0, Code.INVALID_ARGUMENT, "the id of a request"),
         ([5, 20, 0], 5, Code.INVALID_ARGUMENT, "must have 4 items"),
-        ([5, 20, 0, [], 1], 5, Code.UNIMPLEMENTED, "no item 5 of a request"),
+        ([5, 20, 0, [], 1], 5, Code.UNIMPLEMENTED, "a request has more than the 4 items"),
         ([5, "get", 0, []], 5, Code.INVALID_ARGUMENT, "method must be"),
         ([5, 20, -1, []], 5, Code.INVALID_ARGUMENT, "timeout_ms must be"),
         ([5, 20, 0, b""], 5, Code.INVALID_ARGUMENT, "the arguments of a request must be an array"),

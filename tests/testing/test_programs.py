@@ -287,9 +287,9 @@ def test_a_program_that_fails_fails_the_run() -> None:
 def test_two_running_processes_cannot_share_a_name() -> None:
     async def scenario(cluster: Cluster) -> None:
         program = cluster.launch("a", trio.sleep, 1.0)
-        with pytest.raises(ValueError, match="a is running"):
+        with pytest.raises(ValueError, match="a is already running"):
             cluster.launch("a", trio.sleep, 1.0)
-        with pytest.raises(ValueError, match="n1 is a member"):
+        with pytest.raises(ValueError, match="n1 is already a member"):
             cluster.launch("n1", trio.sleep, 1.0)
         await program.ended.wait()
         cluster.launch("a", trio.sleep, 1.0)

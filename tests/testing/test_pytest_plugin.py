@@ -115,11 +115,11 @@ async def test_fails(coord_cluster):
         ("def test_it(coord_cluster):\n    pass\n", "*test_it uses coord_cluster, so it must be an `async def`*"),
         (
             "def test_it(request):\n    request.getfixturevalue('coord_cluster')\n",
-            "*take coord_cluster as an argument of the test*",
+            "*coord_cluster cannot be requested with getfixturevalue(): declare it as an argument of the test*",
         ),
         (
             "async def test_it(request, coord_cluster):\n    request.getfixturevalue('coord_cluster').names\n",
-            "*names: take this fixture as an argument of the test*",
+            "*cannot access names yet, *: declare the fixture as an argument of the test*",
         ),
         (
             "async def test_it(coord_cluster):\n    import asyncio\n    await asyncio.sleep(1)\n",
@@ -128,11 +128,11 @@ async def test_fails(coord_cluster):
         (
             "@pytest.fixture(scope='session')\ndef coord_node():\n    return ''\n\n"
             "async def test_it(coord_cluster, coord_endpoints):\n    pass\n",
-            "*use coord_cluster or coord_endpoints*",
+            "*cannot use both coord_cluster and coord_endpoints*",
         ),
         (
             "@pytest.mark.coord_cluster(3)\nasync def test_it(coord_cluster):\n    pass\n",
-            "*coord_cluster takes named arguments*",
+            "*coord_cluster accepts only keyword arguments*",
         ),
     ],
 )

@@ -129,7 +129,7 @@ def test_a_client_that_was_in_use_goes_back_to_its_cluster(
             with client.lock("held", wait=0):
                 time.sleep(3)  # the real lock needs renewals meanwhile
             for use in (lambda: watch.next(0.1), watch.close, session.register("api", "here").__enter__, session.close):
-                with refused("from before the test"):
+                with refused("opened before the test"):
                     use()
 
         def test_without():
@@ -236,7 +236,7 @@ def test_a_late_import_with_its_own_endpoints_is_redirected(
 
         async def test_simulated(coord_cluster):
             from app import late
-            with refused("take coord_endpoints"):
+            with refused("request the fixture coord_endpoints"):
                 late.put("leak", b"")
     """
     unknown_name = real.endpoints[0].replace("127.0.0.1", "localhost")
@@ -283,7 +283,7 @@ def test_views_follow_the_node_of_each_test(
             assert [one.address for one in app.api] == ["real"]
 
         async def test_simulated(coord_cluster):
-            with refused("take coord_endpoints"):
+            with refused("request the fixture coord_endpoints"):
                 app.settings.current
         """
     with real.session() as session, session.register("api", "real"):
@@ -339,7 +339,7 @@ def test_fixtures_of_a_wider_scope_share_the_node(pytester: pytest.Pytester, rea
             assert client.get("seed") is None
 
         async def test_simulated(coord_cluster):
-            with refused("take coord_endpoints"):
+            with refused("request the fixture coord_endpoints"):
                 client.put("leak", b"")
     """
     passes(pytester, tests)

@@ -136,7 +136,7 @@ def test_a_change_that_is_not_answered_in_time_may_have_happened(change: Callabl
             with pytest.raises(OutcomeUnknown, match="may still be applied"):
                 await change(client)
             node.is_silent = False
-            node.refusals = [OutcomeUnknown("etcdserver: leader changed: the change may still happen")]
+            node.refusals = [OutcomeUnknown("etcdserver: leader changed: the change may still take effect")]
             with pytest.raises(OutcomeUnknown, match="leader changed"):
                 await change(client)
         assert len(node.changes) == 1

@@ -192,7 +192,7 @@ def test_a_new_client_waits_only_if_the_cause_of_some_endpoint_can_pass(cause):
     error = pickle.loads(pickle.dumps(failed_with(cause, cause)))
     assert error.causes == {"n0:1": cause, "n1:1": cause}
     assert is_outage(error) == (cause in PASSING)
-    assert ("is a node running there?" in describe_error(error)[1]) == (cause in PASSING)
+    assert ("is a node running at that address?" in describe_error(error)[1]) == (cause in PASSING)
     assert is_outage(failed_with(cause, ConnectionCause.UNREACHABLE))
 
 
@@ -214,7 +214,7 @@ def test_a_recipe_that_outlasts_outages_ends_at_a_port_that_wants_tls():
     with (
         answering(http(400, "this port takes only TLS")) as address,
         coord.connect_sync(address, timeout=60) as client,
-        pytest.raises(ConnectionFailed, match=r"^no endpoint reached: ") as raised,
+        pytest.raises(ConnectionFailed, match=r"^no endpoint could be reached: ") as raised,
     ):
         job(client)
     assert raised.value.causes == {address: ConnectionCause.TLS_REQUIRED}
@@ -223,7 +223,7 @@ def test_a_recipe_that_outlasts_outages_ends_at_a_port_that_wants_tls():
 def test_a_call_that_has_missed_the_first_try_ends_with_the_next():
     with answering(http(400, "this port takes only TLS")) as address, coord.connect_sync(address, timeout=5) as client:
         for _ in range(2):
-            with pytest.raises(ConnectionFailed, match=r"^no endpoint reached: "):
+            with pytest.raises(ConnectionFailed, match=r"^no endpoint could be reached: "):
                 client.get("a")
 
 
@@ -246,7 +246,7 @@ def test_a_port_of_another_protocol_is_tried_for_one_timeout():
     with (
         answering(http(404)) as address,
         coord.connect_sync(address, timeout=0.3) as client,
-        pytest.raises(ConnectionFailed, match=r"^no endpoint reached within 0\.3 s") as raised,
+        pytest.raises(ConnectionFailed, match=r"^no endpoint could be reached within 0\.3 s") as raised,
     ):
         client.get("a")
     assert not is_outage(raised.value)

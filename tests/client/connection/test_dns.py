@@ -85,7 +85,7 @@ def test_the_timeout_bounds_a_dns_lookup_and_names_it(asked: list[int]) -> None:
 
 
 def test_an_unknown_or_invalid_host_name_is_reported() -> None:
-    wait_for_failure(["a..b:1", f"{'x' * 70}:1"], "no name of a host")
+    wait_for_failure(["a..b:1", f"{'x' * 70}:1"], "invalid host name")
 
 
 @pytest.mark.slow
@@ -205,7 +205,7 @@ def test_a_wrong_certificate_fails_a_client_at_once_though_another_address_is_do
 
     monkeypatch.setattr("coord.client.connection.reconnect.open_link", open_link)
     ports += [1, 2]
-    with pytest.raises(ConnectionFailed, match=r"^no endpoint reached: all\.example:1: refused"):
+    with pytest.raises(ConnectionFailed, match=r"^no endpoint could be reached: all\.example:1: refused"):
         trio.run(test)
 
 

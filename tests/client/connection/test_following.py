@@ -103,7 +103,7 @@ def test_a_new_namespace_in_the_profile_moves_no_running_program(scene, caplog):
         assert [kv.key async for kv in root.range("app/", prefix=True)] == [b"app/a/key"]
 
     scene(scenario, "n1")
-    assert caplog.text.count("its namespace has changed; if that is meant, restart") == 1
+    assert caplog.text.count("its namespace has changed; if that is intended, restart") == 1
 
 
 @pytest.mark.parametrize("has_notices", [True, False])
@@ -346,6 +346,8 @@ def test_a_successor_is_followed_only_at_a_given_endpoint_or_a_present_member(sc
                 while True:
                     (await port.accept()).send(encode([0, 1, successor, 9, "drill", "0.6.0", 10**6, 128, 1024]))
             assert (client._driver.core.cluster_id == successor) == follows
-            assert (f"Its acknowledged writes, up to revision {revision}, may be missing" in caplog.text) == follows
+            assert (
+                f"This client's acknowledged writes, up to revision {revision}, may be missing" in caplog.text
+            ) == follows
 
     scene(scenario, given)

@@ -135,10 +135,14 @@ def test_a_client_of_a_node_without_a_cluster_waits_for_it_and_then_belongs_to_i
             assert trio.current_time() - started < 1.5
             assert client._core.cluster_id == cluster
             node.cluster_id = 0xBAD
-            with pytest.raises(ConnectionFailed, match="it belongs to cluster bad, this client belongs to c0ffee"):
+            with pytest.raises(
+                ConnectionFailed, match="it belongs to cluster bad, but this client belongs to cluster c0ffee"
+            ):
                 await client.get("k")
             node.cluster_id = 0
-            with pytest.raises(ConnectionFailed, match="it has no cluster yet, this client belongs to c0ffee"):
+            with pytest.raises(
+                ConnectionFailed, match="it does not belong to a cluster yet, but this client belongs to cluster c0ffee"
+            ):
                 await client.get("k")
 
     run(test)
@@ -157,7 +161,7 @@ def test_a_blocking_client_of_a_node_without_a_cluster_waits_for_it() -> None:
         assert client.put("k", b"v") == 2
         node.cluster_id = 0
         listener.hang_up()
-        with pytest.raises(ConnectionFailed, match="it has no cluster yet"):
+        with pytest.raises(ConnectionFailed, match="it does not belong to a cluster yet"):
             client.get("k", timeout=0.3)
 
 

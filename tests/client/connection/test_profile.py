@@ -44,15 +44,15 @@ def test_a_profile_is_read_as_it_was_written(password: str, tmp_path: Path) -> N
 @pytest.mark.parametrize(
     ("text", "why"),
     [
-        ("", "needs a line such as"),
+        ("", "endpoints must be set to a list of strings, such as"),
         ("endpoints = []", "no endpoint"),
-        ("password = secret", "no TOML"),
+        ("password = secret", "not valid TOML"),
         ('password =\u00a0"secret"', "type a blank instead"),
-        ("a." * 500 + "a = 1", "nested too deeply"),
-        ("pasword = 'secret'", "'pasword' is no key"),
-        ("user = 1", "text in quotes"),
-        ("password = 'secret'", "needs user"),
-        ('key = "secret\\n"', "must be a path"),
+        ("a." * 500 + "a = 1", "too many nested"),
+        ("pasword = 'secret'", "unknown setting 'pasword'"),
+        ("user = 1", "must be a quoted string"),
+        ("password = 'secret'", "user must be set too"),
+        ('key = "secret\\n"', "must be a file path"),
     ],
 )
 def test_a_wrong_profile_is_named_and_its_secrets_are_not(text: str, why: str, tmp_path: Path) -> None:

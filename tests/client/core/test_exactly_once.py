@@ -219,7 +219,9 @@ def test_a_retried_write_of_an_expired_client_has_an_unknown_outcome() -> None:
             state.records.clear()
             state.records[0] = {}
             state.refusals = [OutcomeUnknown("lost")]
-            with pytest.raises(OutcomeUnknown, match="no longer has this client's record"):
+            with pytest.raises(
+                OutcomeUnknown, match="dropped the record with which it detects this client's duplicate"
+            ):
                 await client.put("k", b"v")
             assert await client.put("k", b"w") == 3
 
@@ -385,7 +387,7 @@ def test_an_async_client_is_closed_in_a_forked_process(monkeypatch: pytest.Monke
             await client.put("k", b"v")
             with monkeypatch.context() as patched:
                 patched.setattr(forks, "_count", forks.count() + 1)
-                with pytest.raises(ClientClosed, match="forked"):
+                with pytest.raises(ClientClosed, match="created before a fork"):
                     await client.put("k", b"v")
             await client.put("k", b"v")
 
@@ -434,7 +436,7 @@ def test_the_blocking_client_registers_again_when_it_has_expired() -> None:
         state.records.clear()
         state.records[0] = {}
         state.refusals = [OutcomeUnknown("lost")]
-        with pytest.raises(OutcomeUnknown, match="no longer has this client's record"):
+        with pytest.raises(OutcomeUnknown, match="dropped the record with which it detects this client's duplicate"):
             client.put("k", b"w")
         assert client.put("k", b"w") == 4
 

@@ -68,10 +68,10 @@ def test_the_argument_wins_over_the_variable_and_that_over_the_profile(has_profi
 
 @pytest.mark.parametrize("namespace", ["a\n", "a/ ", "é" * 64 + "/", "\udcff"])
 def test_a_bad_namespace_is_refused(namespace, tmp_path):
-    with pytest.raises(ValueError, match="a namespace is printable text"):
+    with pytest.raises(ValueError, match="a namespace must be printable text"):
         coord.connect_sync(namespace=namespace)
     (tmp_path / "p").write_text(render_profile(Profile(("n1",), namespace=namespace.replace("\udcff", "\0"))))
-    with pytest.raises(ValueError, match=r"profile .*: a namespace is printable text"):
+    with pytest.raises(ValueError, match=r"profile .*: a namespace must be printable text"):
         coord.connect(profile=tmp_path / "p")
     with pytest.raises(TypeError, match="namespace must be str, not bytes"):
         coord.connect(namespace=b"a/")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import re
 from random import Random
 
 import pytest
@@ -36,7 +37,7 @@ def test_an_outage_and_its_end_are_logged_once(caplog: pytest.LogCaptureFixture)
     with caplog.at_level(logging.WARNING, "coord.client"):
         run(test)
     outage, end = [record.getMessage() for record in caplog.records]
-    assert outage.startswith("no endpoint can be reached; the client goes on trying: n1:1: ")
+    assert outage.startswith("no endpoint can be reached; the client keeps trying: n1:1: ")
     assert end == f"connected to {ONE}"
 
 
@@ -53,7 +54,7 @@ def test_a_retry_is_logged_with_its_reason(caplog: pytest.LogCaptureFixture) -> 
     with caplog.at_level(logging.DEBUG, "coord.client"):
         run(test)
     (retry,) = [record.getMessage() for record in caplog.records if record.levelno == logging.DEBUG]
-    assert retry.startswith("a call is sent again: ")
+    assert retry.startswith("retrying a request: ")
     assert ONE in retry
 
 
@@ -66,7 +67,7 @@ def test_a_session_in_danger_and_its_loss_are_logged(caplog: pytest.LogCaptureFi
     with caplog.at_level(logging.WARNING, "coord.client"):
         run_scenario(scenario)
     lines = [record.getMessage() for record in caplog.records]
-    assert any("is in danger: lost in" in line for line in lines)
+    assert any(re.search(r"will be lost in .* unless its lease is renewed", line) for line in lines)
     assert sum("is lost: no renewal" in line for line in lines) == 1
 
 

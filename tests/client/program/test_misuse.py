@@ -61,7 +61,7 @@ def test_a_watch_that_was_not_entered_does_not_hang() -> None:
 
 @pytest.mark.parametrize("timeout", ["5", "5s"])
 def test_a_timeout_is_a_number_of_seconds(timeout: Any) -> None:
-    message = "a timeout is a number of seconds, such as 5 or 0.5, not '5"
+    message = "a timeout must be a number of seconds, such as 5 or 0.5, not '5"
     with pytest.raises(TypeError, match=message):
         coord.connect_sync(ENDPOINT, timeout=timeout)
     with coord.connect_sync(ENDPOINT) as client, pytest.raises(TypeError, match=message):
@@ -119,7 +119,7 @@ def test_another_run_of_trio_is_refused_and_costs_the_client_nothing() -> None:
 
 
 def test_a_recipe_that_was_not_entered_says_how_to_enter_it() -> None:
-    remedy = r"until it is entered: write `{}with client\.discover"
+    remedy = r"before it is entered: write `{}with client\.discover"
     with coord.connect_sync(ENDPOINT) as client:
         view = client.discover("api")
         for pick in (view.pick, view.use().__enter__):
@@ -143,7 +143,7 @@ def test_a_recipe_that_was_not_entered_says_how_to_enter_it() -> None:
 def test_objects_of_a_client_cannot_be_pickled_and_say_what_to_do() -> None:
     def refuse(*made: object) -> None:
         for one in made:
-            with pytest.raises(TypeError, match="give the other process the endpoints"):
+            with pytest.raises(TypeError, match=r"pass the endpoints.* to the other process"):
                 pickle.dumps(one)
 
     with coord.connect_sync(ENDPOINT) as client:
@@ -172,7 +172,7 @@ def test_a_lock_or_session_used_without_a_with_block_says_what_to_write() -> Non
         with pytest.raises(SessionLost, match=r"write `with client\.session\(\) as session:`"), lock:
             pass
         number: Any = 7
-        with pytest.raises(TypeError, match="wait is a number of seconds"):
+        with pytest.raises(TypeError, match="wait must be a number of seconds"):
             session.lock("a", wait=cast("Any", "3"))
         for no_lock in (number, "a", b"a/7"):
             with pytest.raises(TypeError, match="write fence=lock"):
@@ -190,7 +190,7 @@ def test_a_wait_is_a_number_of_seconds() -> None:
             client.session().register("api", "a:1").wait_registered,
         ]
         for wait in waits:
-            with pytest.raises(TypeError, match=r"a timeout is a number of seconds, .*, not '3'"):
+            with pytest.raises(TypeError, match=r"a timeout must be a number of seconds, .*, not '3'"):
                 wait(timeout=text)
         with pytest.raises(TypeError, match="parties must be an integer, not str"):
             client.session().double_barrier("step", text)

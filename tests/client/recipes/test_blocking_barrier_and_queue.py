@@ -76,7 +76,7 @@ def test_a_party_whose_session_is_lost_does_not_enter() -> None:
 def test_items_of_a_queue_are_taken_in_order_each_by_one() -> None:
     with served() as (node, listener), a_client(listener) as client:
         jobs = client.queue("jobs")
-        with pytest.raises(TimeoutError, match=r"no item within 0\.05 s"):
+        with pytest.raises(TimeoutError, match=r"no item became available in the queue within 0\.05 s"):
             jobs.get(0.05)
         for number in range(12):
             jobs.put(b"%d" % number)
@@ -105,7 +105,7 @@ def test_threads_that_share_a_queue_take_in_turn() -> None:
         jobs = client.queue("jobs")
         waiting, raised = in_thread(lambda: jobs.get(5))
         wait_until(lambda: is_taken(jobs._get_lock))
-        with pytest.raises(TimeoutError, match="other threads wait"):
+        with pytest.raises(TimeoutError, match="other threads are also waiting"):
             jobs.get(0.01)
         jobs.put(b"one")
         ended(waiting)

@@ -26,17 +26,17 @@ def test_an_item_survives_a_loss_an_interrupt_and_an_error():
         with client.queue("q/set-aside").claim(session, wait=0) as item:
             assert (item.value, item.attempt) == (b"a", 1)
         assert node.rig.keys() == [b"q~coord-queue"]
-        with pytest.raises(TypeError, match="plain function"):
+        with pytest.raises(TypeError, match="must be a regular function"):
             session.once("job", trio.sleep, id="a")
 
 
 @pytest.mark.parametrize("work", [lambda _: trio.Event().wait(), lambda _: (yield)], ids=["coroutine", "generator"])
 def test_work_that_has_not_run_is_no_success(work):
     with served() as (_, listener), a_client(listener) as client, client.session() as session:
-        with pytest.raises(TypeError, match="plain function"):
+        with pytest.raises(TypeError, match="must be a regular function"):
             session.once("job", work, id="a")
         assert session.once("job", repr, id="a")
-        with pytest.raises(TypeError, match="plain function"):
+        with pytest.raises(TypeError, match="must be a regular function"):
             session.partitions("g", ["a"], work)
 
 

@@ -54,7 +54,7 @@ else:
     _late = Late()  # the first to go
 """
 WITHOUT_THREADS = {"put", "queue", "leave", "close"}
-NEEDS = "the program is ending: no thread runs any more"
+NEEDS = "the client cannot be used while the Python interpreter is shutting down, because threads no longer run"
 
 
 @pytest.mark.slow

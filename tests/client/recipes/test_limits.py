@@ -355,7 +355,7 @@ def test_a_call_with_a_timeout_names_the_limit_that_outlasts_it(recipe, caplog):
             assert TIMEOUT_DEFAULT_S - 1.5 < trio.current_time() - began < TIMEOUT_DEFAULT_S + 0.1
 
     play(scenario)
-    assert caplog.text.count("a call waits for the cluster: coord: too many requests") == 1
+    assert caplog.text.count("a call is waiting for the cluster: coord: too many requests") == 1
 
 
 def test_a_lock_of_the_client_names_the_limit_of_leases_at_its_deadline():

@@ -35,8 +35,8 @@ def test_a_wait_outlasts_an_outage_of_writes_and_says_so_once(recipe, make_error
         async with clients[0].session(3) as session:
             refuse_writes(node, make_error(), 10)
             async with getattr(session, recipe[0])("job", *recipe[1:]):
-                (said,) = [one for one in caplog.messages if "waits for" in one]
-                assert said.endswith(f"'job' waits for the cluster: {make_error()}")
+                (said,) = [one for one in caplog.messages if "is waiting for" in one]
+                assert said.endswith(f"'job' is waiting for the cluster: {make_error()}")
 
     run_scenario(scenario)
 

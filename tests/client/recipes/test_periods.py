@@ -92,7 +92,7 @@ def test_a_range_of_days_may_end_on_sunday(days, weekdays):
 
 @pytest.mark.parametrize(("every", "cron"), [(None, None), ("1h", "@hourly")])
 def test_a_schedule_is_a_length_or_an_expression(every, cron):
-    with pytest.raises(ValueError, match="either every= or cron="):
+    with pytest.raises(ValueError, match="exactly one of every= and cron="):
         schedule_of(every, cron)
 
 

@@ -86,5 +86,5 @@ def test_an_unknown_zone_is_refused_with_an_example(name):
 
 
 def test_a_job_with_an_id_takes_no_zone():
-    with pytest.raises(ValueError, match="no time zone"):
+    with pytest.raises(ValueError, match="a time zone cannot be used with an id"):
         job_of("j", None, "v1", False, time.time, None, "UTC")

@@ -56,7 +56,9 @@ def test_each_method_returns_what_the_node_answered() -> None:
         made = client.txn(when=[coord.version("a") == 2], then=[coord.op.get("a")], orelse=[coord.op.delete("a")])
         assert made.succeeded
         assert client.put_many({"m1": b"", "m2": b""}) == [client.revision - 1, client.revision]
-        with pytest.raises(PutsFailed, match=r"1 of 2 puts failed, the first of b'm2': .*too large"):
+        with pytest.raises(
+            PutsFailed, match=r"1 of 2 puts failed; the first failure was for the key b'm2': .*too large"
+        ):
             client.put_many({"m1": b"", "m2": bytes(3_000_000)})
         client.update("n", lambda value: b"1")
         client.update("n", lambda value: None)
@@ -169,7 +171,7 @@ def test_connection_failed_names_each_endpoint_and_its_reason() -> None:
             client = coord.connect_sync([other.endpoint, "127.0.0.1:1"], timeout=0.3)
             with pytest.raises(ConnectionFailed) as caught:
                 client.get("k")
-            assert f"{other.endpoint}: declined with HTTP status 400" in str(caught.value)
+            assert f"{other.endpoint}: refused the handshake with HTTP status 400" in str(caught.value)
             assert "127.0.0.1:1: Connection refused" in str(caught.value)
         finally:
             other.stop()

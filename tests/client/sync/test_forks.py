@@ -74,7 +74,7 @@ def test_a_child_disturbs_neither_connections_nor_leases_of_its_parent() -> None
                 client.close()
                 return session.why_lost
 
-            assert "forked" in in_child(leave_all)
+            assert "before a fork" in in_child(leave_all)
             client.put("k", b"v")
             assert watch.next(5).events[0].kv.value == b"v"
             session.check()
@@ -129,8 +129,8 @@ def test_a_child_does_not_wait_for_a_registration_of_its_parent() -> None:
     with served() as (_, listener), coord.connect_sync(listener.endpoint) as client, client.session() as session:
         with session.register("api", "10.0.0.5:80") as registration:
             registration.wait_registered(5)
-            assert "forked from" in in_child(registration.wait_registered)
-            assert "forked from" in in_child(lambda: registration.update({"zone": "a"}))
+            assert "created before a fork" in in_child(registration.wait_registered)
+            assert "created before a fork" in in_child(lambda: registration.update({"zone": "a"}))
             registration.update({"zone": "b"}, timeout=5)
             assert registration.is_registered
 

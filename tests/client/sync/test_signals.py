@@ -248,7 +248,7 @@ def test_a_handler_that_raises_at_any_line_costs_a_watch_no_batch() -> None:
 def test_a_handler_can_close_a_waiting_watch_but_cannot_read_it() -> None:
     with listening(FakeNode()) as (listener,), coord.connect_sync(listener.endpoint) as client:
         with client.watch("never") as batches:
-            with pytest.raises(ValueError, match="make another one"), alarm(lambda: batches.next(1)):
+            with pytest.raises(ValueError, match="create a separate watch"), alarm(lambda: batches.next(1)):
                 batches.next()
             began = time.monotonic()
             with pytest.raises(ClientClosed), alarm(batches.close):

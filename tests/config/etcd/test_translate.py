@@ -179,21 +179,21 @@ def test_flags(line: str, attribute: str, value: object) -> None:
 @pytest.mark.parametrize(
     ("line", "why"),
     [
-        ("--discovery-srv example.org", "name all members in --initial-cluster"),
-        ("--discovery=https://example.org/1", "name all members in --initial-cluster"),
+        ("--discovery-srv example.org", "list all members in --initial-cluster"),
+        ("--discovery=https://example.org/1", "list all members in --initial-cluster"),
         ("--proxy=on", "no proxy"),
-        ("--auth-token=jwt,pub-key=k.pem", "only tokens that it gave out"),
+        ("--auth-token=jwt,pub-key=k.pem", "only tokens that it issued"),
         ("--cipher-suites=TLS_RSA_WITH_AES_128_CBC_SHA", "TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256"),
         ("--initial-advertise-peer-urls=https://10.0.0.1:2380", "need --peer-cert-file"),
         ("grpc-proxy start", "no grpc-proxy"),
-        ("--auto-tls false", '"false" is no flag'),
+        ("--auto-tls false", '"false" is not a flag'),
         ("--auto-tls=maybe", "true or false"),
-        ("--nme=a", "is --name meant"),
+        ("--nme=a", "did you mean --name"),
         ("--name", "needs a value"),
         ("--corrupt-check-time=5", "with a unit"),
         ("--listen-peer-urls=nowhere", '--listen-peer-urls is "nowhere" .given as a flag'),
         ("--initial-cluster=n1", "--initial-cluster is .*a list such as"),
-        ("--initial-cluster=other=http://127.0.0.1:1", "has to name this member"),
+        ("--initial-cluster=other=http://127.0.0.1:1", "must include this member"),
     ],
 )
 def test_refusals(line: str, why: str) -> None:
@@ -208,7 +208,7 @@ def test_each_flag_has_one_fate() -> None:
 
 
 def test_a_flag_and_its_variable_must_not_differ() -> None:
-    with pytest.raises(ConfigError, match="ETCD_NAME and --name differ"):
+    with pytest.raises(ConfigError, match="ETCD_NAME and --name have different values"):
         etcd("--name=a", ETCD_NAME="b")
 
 
@@ -278,13 +278,13 @@ def test_values_in_a_file(content: str, attribute: str, value: object) -> None:
 @pytest.mark.parametrize(
     ("content", "why"),
     [
-        ('name = "n1"', "YAML is wanted"),
+        ('name = "n1"', "expected YAML"),
         ("name: a\n\tdata-dir: b", "line 2"),
-        ("name: a\n---\nname: b", "several documents"),
+        ("name: a\n---\nname: b", "several YAML documents"),
         ("client-transport-security:\n\u00a0\u00a0trusted-ca-file: a", "line 2 .* type a blank"),
-        ("name: {a: b}", "name takes a text"),
+        ("name: {a: b}", "name must be a string"),
         ("discovery-config: {endpoints: [a]}", "discovery-config.endpoints in etcd.yaml. is refused"),
-        ("client-transport-security: {trusted-ca-file: a, allowed-cn: [b]}", "would let in all"),
+        ("client-transport-security: {trusted-ca-file: a, allowed-cn: [b]}", "would accept every certificate"),
         pytest.param("- " * 2_000, "nested too deeply", id="deep"),
     ],
 )
@@ -294,7 +294,7 @@ def test_faults_in_a_file(content: str, why: str) -> None:
 
 
 def test_serve_points_to_coord_etcd() -> None:
-    with pytest.raises(ConfigError, match=r"TOML is wanted.*`coord etcd`"):
+    with pytest.raises(ConfigError, match=r"must be TOML.*`coord etcd`"):
         load({"config-file": "etcd.yaml"}, {}, lambda _: K3S)
     assert load({}, {"ETCD_NAME": "n1", "ETCD_DATA_DIR": "", "ETCDCTL_API": "3"}, read_file).etcd_variables == (
         "ETCD_NAME",

@@ -65,7 +65,7 @@ def test_a_long_request_is_decoded_in_steps(encoding: Any) -> None:
 
 def test_a_wrong_value_of_any_depth_or_length_gets_a_short_error() -> None:
     for value in (b"[" * 1_020 + b"]" * 1_020, b'"' + b"9" * 100_000 + b'"'):
-        with pytest.raises(DecodeError, match=r"^lease is a whole number.{0,70}$"):
+        with pytest.raises(DecodeError, match=r"^lease must be a whole number.{0,70}$"):
             JSON.read("PutRequest", b'{"lease":' + value + b"}")
     with pytest.raises(DecodeError, match="more than 1024 numbers"):
         PROTOBUF.read("WatchRequest", write("WatchRequest", [[b"a", b"", 0, False, [0] * 2_000]]))

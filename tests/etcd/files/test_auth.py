@@ -56,12 +56,12 @@ def test_a_user_without_a_password_is_imported_without_one(tmp_path: Path) -> No
 @pytest.mark.parametrize(
     ("bucket", "row", "message"),
     [
-        ("authUsers", write("User", [b"\0", b"", [], None]), "cannot have the user or role '\\x00'"),
-        ("authRoles", write("Role", [b"\xff", []]), "cannot have the user or role"),
+        ("authUsers", write("User", [b"\0", b"", [], None]), "cannot import the user or role '\\x00'"),
+        ("authRoles", write("Role", [b"\xff", []]), "cannot import the user or role"),
         ("authRoles", b"\x0a\x05a", "damaged in its users and roles"),
-        ("lease", write("Lease", [-5, 60, 0]), "cannot have the lease -5"),
-        ("lease", write("Lease", [-5, 60, 0]), "give its keys another lease in etcd, and only then revoke it"),
-        ("authRoles", write("Role", [b"\xff", []]), "create it under another name before you delete it"),
+        ("lease", write("Lease", [-5, 60, 0]), "cannot import the lease -5"),
+        ("lease", write("Lease", [-5, 60, 0]), "in etcd, attach its keys to another lease, only then revoke it"),
+        ("authRoles", write("Role", [b"\xff", []]), "recreate it under another name if it is in use, then delete it"),
         ("lease", b"\x08", "damaged in its leases"),
     ],
 )
@@ -77,8 +77,8 @@ def test_exported_roles_mean_the_same_in_etcd_including_the_backup_role() -> Non
         [b"backup", [[READ, b"\0", b"\0"]]],
     ]
     backup, password = notes_for_etcd(auth)
-    assert backup.endswith("needs the role root: job.")
-    assert password.endswith("the old one is left out: job.")
+    assert backup.endswith("requires the role root. Affected users: job.")
+    assert password.endswith("old passwords that are still valid are not exported. Affected users: job.")
 
 
 def imported_writes(permissions: dict[tuple[bytes, bytes], int]) -> list[tuple[Any, ...]]:
@@ -99,7 +99,9 @@ def imported_writes(permissions: dict[tuple[bytes, bytes], int]) -> list[tuple[A
 def test_an_import_removes_no_permission_and_leaves_none_out() -> None:
     assert imported_writes({(b"a", b""): READ}) == [(Op.ROLE_GRANT, "app", READWRITE, b"a", b"")]
     assert imported_writes({(b"a", b""): WRITE}) == []
-    with pytest.raises(CommandError, match=f"there would be {PERMISSIONS_MAX + 1} permissions in the role 'app'"):
+    with pytest.raises(
+        CommandError, match=f"the import would leave {PERMISSIONS_MAX + 1} permissions in the role 'app'"
+    ):
         imported_writes({(b"%d" % number, b""): READ for number in range(PERMISSIONS_MAX)})
 
 

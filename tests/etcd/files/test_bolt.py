@@ -78,9 +78,9 @@ def test_each_damage_is_found_and_its_offset_named() -> None:
 @pytest.mark.parametrize(
     ("size", "why"),
     [
-        (50_000, r"file is cut off: it ends at byte 50000 of 106496"),
-        (106_496, "has no SHA-256 after its last page.*--skip-hash-check"),
-        (106_500, "has no SHA-256 after its last page"),
+        (50_000, r"file is truncated: it ends at byte 50000 of 106496"),
+        (106_496, "has no SHA-256 checksum at its end.*--skip-hash-check"),
+        (106_500, "has no SHA-256 checksum at its end"),
     ],
 )
 def test_a_truncated_file_says_where_it_ends(size: int, why: str) -> None:
@@ -90,9 +90,9 @@ def test_a_truncated_file_says_where_it_ends(size: int, why: str) -> None:
 
 def test_a_file_whose_first_pages_are_wrong_says_so(tmp_path: Path) -> None:
     whole = made(tmp_path / "file", {b"key": []}).read_bytes()
-    with pytest.raises(DamageError, match="damaged or cut off in the page at byte 0;"):
+    with pytest.raises(DamageError, match="corrupt or truncated in the page at byte 0;"):
         opened(written(tmp_path / "cut", whole[:50]))
-    with pytest.raises(DamageError, match="damaged or cut off in the page at byte 4096;"):
+    with pytest.raises(DamageError, match="corrupt or truncated in the page at byte 4096;"):
         opened(written(tmp_path / "damaged", bytes(PAGE_BYTES) + whole[PAGE_BYTES:5000].replace(b"\x02", b"\x03")))
     later = bytearray(whole)
     later[20] = 3

@@ -123,12 +123,12 @@ def refused(path: Path) -> str:
 
 def test_unsupported_data_is_refused_by_name(tmp_path: Path) -> None:
     file = made(tmp_path / "file", {b"other": []})
-    assert refused(file) == "file is a file of bbolt, but not of etcd: it has no keys"
+    assert refused(file) == "file is a bbolt database, but not an etcd snapshot: its bucket 'key' or 'meta' is missing"
     file = etcd_file(tmp_path / "file", key=[(KEY, b"\x0a\x05a")])
-    assert "file is damaged in its keys, revision 2: a KeyValue ends too early" in refused(file)
+    assert "file is damaged in its keys, revision 2: a KeyValue record is truncated" in refused(file)
     strong = b"$2a$31$" + b"." * 53
     file = etcd_file(tmp_path / "file", authUsers=[(b"bob", write("User", [b"bob", strong, [], None]))])
-    assert "cannot check the password of user 'bob'" in refused(file)
+    assert "does not support the password hash of user 'bob'" in refused(file)
 
 
 def test_a_user_without_a_password_still_has_none_after_a_round_trip(tmp_path: Path) -> None:

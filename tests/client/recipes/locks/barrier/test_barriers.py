@@ -202,7 +202,7 @@ def test_losing_the_session_while_waiting_to_enter_raises() -> None:
 
                 nursery.start_soon(wait_until_timeout)
                 await trio.sleep(1)
-                with pytest.raises(ValueError, match="use a session for each task"):
+                with pytest.raises(ValueError, match="use a separate session for each task"):
                     await wait()
                 if how == "expired":
                     node.expire(session.lease)
@@ -354,7 +354,7 @@ def test_no_party_enters_with_an_expired_lease() -> None:
         async with opened[0].session() as session:
             # The session has not learned yet that its lease has ended.
             node.expire(session.lease)
-            with pytest.raises(SessionLost, match="ended its lease"):
+            with pytest.raises(SessionLost, match="its lease has expired or was revoked"):
                 async with session.double_barrier(NAME, 1):
                     raise AssertionError("entered")
 

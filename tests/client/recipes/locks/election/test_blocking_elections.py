@@ -37,7 +37,7 @@ def test_observers_see_each_owner_and_each_proclaimed_value() -> None:
     with served() as (_, listener), a_client(listener) as client, a_client(listener, seed=2) as other:
         with other.observe("e") as owners, client.session() as session:
             assert owners.next(5) is None
-            with pytest.raises(TimeoutError, match=r"no other owner within 0\.05 s"):
+            with pytest.raises(TimeoutError, match=r"the owner did not change within 0\.05 s"):
                 owners.next(0.05)
             with session.lead("e", b"one") as leadership:
                 owner = owners.next(5)

@@ -93,7 +93,7 @@ def test_an_owner_proclaims_and_stays_the_owner() -> None:
             async with session.lead(NAME, b"starting") as leadership, trio.open_nursery() as nursery:
 
                 async def wait() -> None:
-                    with pytest.raises(LockTimeout, match=rf"election '{NAME}' was not acquired.*has it, b'ready'"):
+                    with pytest.raises(LockTimeout, match=rf"election '{NAME}' was not acquired.*held.*value b'ready'"):
                         async with waiting.lead(NAME, b"other", wait=2):
                             raise AssertionError("two lead")
 
@@ -198,7 +198,7 @@ def test_resigning_ends_the_block_and_only_then_another_leads() -> None:
             await run_until_idle()
             await leaderships[0].resign()
             steps.append("has resigned")
-            with pytest.raises(LeadershipLost, match="it was resigned"):
+            with pytest.raises(LeadershipLost, match="this leader has resigned"):
                 await leaderships[0].resign()
             with pytest.raises(LeadershipLost):
                 await client.put("k", b"v", fence=leaderships[0])

@@ -65,7 +65,7 @@ def test_a_lease_stays_lost_after_its_deadline() -> None:
 def test_a_ttl_of_zero_ends_the_lease_at_once() -> None:
     lease_deadline, _ = a_lease_deadline()
     lease_deadline.acknowledged(50.0, 0)
-    with pytest.raises(SessionLost, match="the cluster has ended"):
+    with pytest.raises(SessionLost, match="its lease has expired or was revoked"):
         lease_deadline.check()
 
 

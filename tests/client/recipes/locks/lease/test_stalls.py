@@ -113,7 +113,15 @@ def test_a_blocked_loop_is_reported_with_its_line_while_it_is_blocked(caplog: py
         async with coord.connect(endpoint) as client, client.session(ttl=4) as session, session.lock("a") as lock:
             while not lock.is_lost:
                 threading.Event().wait(0.1)
-            assert len(re.findall(f"sessions are in danger: so far, {blocked}", caplog.text)) == 1
+            assert (
+                len(
+                    re.findall(
+                        f"sessions may expire, because their leases are not being renewed: so far, {blocked}",
+                        caplog.text,
+                    )
+                )
+                == 1
+            )
 
     blocked = r"this program blocked its event loop for .* s, at .*test_stalls.py:\d+ in hold"
     with served() as (_, listener), pytest.raises(LockLost, match=f"because {blocked}"):

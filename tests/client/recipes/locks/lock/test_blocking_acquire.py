@@ -98,9 +98,9 @@ def test_the_lease_of_a_lost_lock_is_revoked_at_the_release_or_after_the_margin(
 @kinds
 def test_a_thread_that_has_handed_its_lock_on_waits_like_any_other(client, pool, make):
     first = make(client).acquire()
-    with pytest.raises(LockTaken, match=r"this thread has taken it by acquire"), make(client, wait=0.01):
+    with pytest.raises(LockTaken, match=r"this thread already acquired it with acquire"), make(client, wait=0.01):
         raise AssertionError
-    with pytest.raises(ValueError, match=r"already holds .* by acquire.*give wait="):
+    with pytest.raises(ValueError, match=r"already holds .* through acquire.*pass wait="):
         make(client).acquire()
     pool.submit(lambda: (time.sleep(0.05), first.release()))
     with make(client, wait=5) as second:
@@ -118,7 +118,7 @@ def test_reentrant_enters_no_acquired_lock_and_acquires_none_of_a_block(client):
         with lock as inner:
             assert inner.fence == outer.fence
             assert not inner.leave("an inner block frees nothing")
-        with pytest.raises(ValueError, match="by a block"):
+        with pytest.raises(ValueError, match="only allows a nested `with` block"):
             lock.acquire()
         client.put("k", b"", fence=outer)
 
@@ -190,7 +190,7 @@ def in_an_exit_stack(shared):
 def test_a_thread_that_handles_its_failed_acquire_frees_no_lock(client, pool, request_):
     shared = client.lock("a", wait=0)
     held = shared.acquire()
-    assert "its acquire() has failed" in str(pool.submit(request_, shared).exception())
+    assert "its acquire() failed" in str(pool.submit(request_, shared).exception())
     client.put("k", b"", fence=held)
 
 
@@ -258,7 +258,9 @@ def test_a_stranger_does_not_choose_among_several_holders(client, pool):
     with ThreadPoolExecutor(1) as other:
         first = pool.submit(shared.acquire).result()
         second = other.submit(shared.acquire).result()
-        with pytest.raises(RuntimeError, match=r"several others have: call release\(\) on what acquire"):
+        with pytest.raises(
+            RuntimeError, match=r"several other threads do; call release\(\) on the object that acquire"
+        ):
             shared.release()
     first.release()
     shared.release()
@@ -267,9 +269,9 @@ def test_a_stranger_does_not_choose_among_several_holders(client, pool):
 
 def test_a_release_without_an_acquire_is_refused(client):
     shared = client.lock("a")
-    with pytest.raises(RuntimeError, match="has not taken"):
+    with pytest.raises(RuntimeError, match="this thread has not acquired"):
         shared.release()
-    with shared as held, pytest.raises(RuntimeError, match="at the end of its block"):
+    with shared as held, pytest.raises(RuntimeError, match="at the end of its `with` block"):
         held.release()
 
 
@@ -301,13 +303,13 @@ def test_two_tasks_of_a_thread_do_not_share_a_reentrant_block(client):
 def test_release_frees_no_block_and_nothing_after_any_other_failure(client, pool, monkeypatch):
     shared = client.lock("a")
     with shared as held:
-        with pytest.raises(RuntimeError, match="has not taken"):
+        with pytest.raises(RuntimeError, match="this thread has not acquired"):
             shared.release()
-        assert "has not taken" in str(pool.submit(shared.release).exception())
+        assert "this thread has not acquired" in str(pool.submit(shared.release).exception())
         assert not held.is_lost
     held = pool.submit(shared.acquire).result()
     monkeypatch.setattr(shared, "_enter", lambda frame: sys.exit())
-    with pytest.raises(RuntimeError, match="has not taken"):
+    with pytest.raises(RuntimeError, match="this thread does not hold it"):
         in_finally(shared)
     assert not held.is_lost
 
@@ -348,7 +350,7 @@ def test_a_forgotten_lock_is_reported_and_stays_held_with_its_client(listener, c
     kept.release()
     client.lock("a").acquire()
     (message,) = caplog.messages
-    assert "nothing refers to lock 'a'" in message
+    assert "the program dropped its last reference to lock 'a'" in message
     portal = client._driver.portal
     del client, kept
     time.sleep(0.1)
@@ -361,7 +363,7 @@ def test_a_forgotten_watch_is_reported_and_ends(listener, client, caplog):
     for _ in client.watch("cfg/", prefix=True, since=client.put("cfg/a", b"")):
         break
     (message,) = caplog.messages
-    assert "nothing refers to the watch of 'cfg/'" in message
+    assert "the watch of 'cfg/' was garbage collected" in message
     wait_until(lambda: not listener.node.sessions[0].watches)
 
 
@@ -371,5 +373,5 @@ def test_a_program_without_logging_gets_a_warning_but_not_at_its_end(listener):
     ended = subprocess.run(
         [sys.executable, "-c", program, listener.endpoint], capture_output=True, text=True, check=True
     )
-    assert "RuntimeWarning: nothing refers to lock 'a'" in ended.stderr
+    assert "RuntimeWarning: the program dropped its last reference to lock 'a'" in ended.stderr
     assert "'b'" not in ended.stderr

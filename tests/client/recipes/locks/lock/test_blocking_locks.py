@@ -135,7 +135,7 @@ def test_a_lost_session_is_reported_in_time_though_a_renewal_is_not_answered() -
 def test_a_loss_wakes_waiting_threads() -> None:
     clock = ManualClock()
     with served() as (node, listener), a_client(listener, clock=clock) as client:
-        with pytest.raises(LockLost, match="ended its lease"), client.session(ttl=9) as session:
+        with pytest.raises(LockLost, match="its lease has expired or was revoked"), client.session(ttl=9) as session:
             with session.lock("a") as lock:
                 seen = lock.lost
                 with listener.lock:
@@ -160,7 +160,10 @@ def test_the_holder_learns_that_its_key_was_deleted() -> None:
 
 def test_the_holder_learns_that_its_key_was_put_without_its_lease() -> None:
     with served() as (node, listener), a_client(listener) as client, a_client(listener, seed=2) as other:
-        with pytest.raises(LockLost, match="put its key without its lease"), client.session() as session:
+        with (
+            pytest.raises(LockLost, match="its key was overwritten by a put without its lease"),
+            client.session() as session,
+        ):
             with session.lock("a") as lock:
                 exported = lock.export()
                 other.put(lock.key, b"by hand")
@@ -208,7 +211,10 @@ def test_the_key_is_the_name_and_the_lease_and_nothing_else() -> None:
 def test_a_try_fails_at_once_and_a_wait_fails_in_time() -> None:
     with served() as (node, listener), a_client(listener) as client, a_client(listener, seed=2) as other:
         with client.session() as session, session.lock("a", value=b"host 7"), other.session() as late:
-            with pytest.raises(LockTimeout, match=r"not acquired within 0 s: a/[0-9a-f]+ has it, b'host 7'"):
+            with pytest.raises(
+                LockTimeout,
+                match=r"not acquired within 0 s: it is held under the key a/[0-9a-f]+ with the value b'host 7'",
+            ):
                 with late.lock("a", wait=0):
                     raise AssertionError
             started = time.monotonic()
@@ -221,7 +227,7 @@ def test_a_try_fails_at_once_and_a_wait_fails_in_time() -> None:
 def test_one_session_does_not_hold_a_name_twice() -> None:
     with served() as (_, listener), a_client(listener) as client, client.session() as session:
         with session.lock("a"):
-            with pytest.raises(ValueError, match="holds or awaits"), session.lock("a", wait=0):
+            with pytest.raises(ValueError, match="holds or is waiting for"), session.lock("a", wait=0):
                 raise AssertionError
         with session.lock("a", wait=0):
             pass

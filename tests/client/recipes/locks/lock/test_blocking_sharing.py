@@ -118,7 +118,10 @@ def test_reentering_is_refused_and_the_lock_stays_held(make: Make) -> None:
         shared = make(session)
         for inner in (shared, make(session)):
             with shared:
-                with pytest.raises(ValueError, match=r"already holds or awaits .*: leave that block first"):
+                with pytest.raises(
+                    ValueError,
+                    match=r"already holds or is waiting for .*: exit the `with` block that requested it first",
+                ):
                     inner.__enter__()
                 wait_until(lambda: len(node.keys_below(b"a/")) > 0)
 
@@ -130,7 +133,7 @@ def test_another_object_of_the_session_is_refused_to_another_thread(kind: str) -
         thread, raised = in_thread(make(session).__enter__)
         ended(thread)
         assert [type(error) for error in raised] == [ValueError]
-        assert "use a session for each task" in str(raised[0])
+        assert "use a separate session for each task" in str(raised[0])
 
 
 @everything
@@ -243,12 +246,12 @@ def test_a_view_is_entered_once_and_an_observation_by_one_at_a_time() -> None:
         owners = client.observe("a")
         for _ in range(2):
             with owners:
-                with pytest.raises(ValueError, match="make another one"):
+                with pytest.raises(ValueError, match="create another one"):
                     owners.__enter__()
                 assert owners.next(5) is None
         with api:
             pass
-        with pytest.raises(ValueError, match="make another one"):
+        with pytest.raises(ValueError, match="create a new one"):
             api.__enter__()
 
 

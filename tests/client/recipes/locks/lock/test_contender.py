@@ -345,7 +345,7 @@ def test_an_owner_learns_that_its_key_has_lost_its_lease(lease) -> None:
     node.guarded(None, Op.PUT, [owner.key, b"by hand", lease])
     assert entering(node, successor).outcome is True
     stepper.go_on()
-    assert stepper.outcome == "somebody has put its key without its lease"
+    assert stepper.outcome == "its key was overwritten by a put without its lease"
     with pytest.raises(FenceLost):
         node.guarded([owner.key, owner.create_revision], Op.PUT, [b"data", b"stale"])
 
@@ -371,7 +371,7 @@ def test_beside_older_members_an_owner_learns_that_its_key_has_lost_its_lease(le
     for lease in leases:
         node.guarded(None, Op.PUT, [owner.key, b"by hand", lease])
     stepper.go_on()
-    assert stepper.outcome == "somebody has put its key without its lease"
+    assert stepper.outcome == "its key was overwritten by a put without its lease"
     assert node.keys_below(owner.prefix) == []
 
 
@@ -409,7 +409,7 @@ def test_an_owner_that_cannot_delete_its_key_still_learns_of_the_loss() -> None:
     stepper.go()
     assert stepper.step.request.is_write
     assert stepper.step.timeout < 1
-    with pytest.raises(StopIteration, match="put its key without its lease"):
+    with pytest.raises(StopIteration, match="its key was overwritten by a put without its lease"):
         stepper.steps.throw(DeadlineExceeded("no answer"))
 
 
@@ -422,7 +422,7 @@ def test_a_late_delete_of_a_lost_key_spares_the_next_key_of_the_session() -> Non
     node.guarded(None, Op.DELETE_RANGE, [owner.key])
     node.guarded(None, Op.PUT, [owner.key, b"", 5])
     stepper.go_on()
-    assert stepper.outcome == "somebody has put its key without its lease"
+    assert stepper.outcome == "its key was overwritten by a put without its lease"
     assert node.keys_below(owner.prefix) == [owner.key]
 
 

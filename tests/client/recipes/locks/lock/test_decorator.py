@@ -124,7 +124,7 @@ def test_the_async_client_decorates_async_functions():
 
         with pytest.raises(coord.LockLost, match="'job/7'"):
             await job(7)
-        with pytest.raises(TypeError, match="only an async function"):
+        with pytest.raises(TypeError, match="can only decorate an async function"):
             opened[0].lock("job")(lambda: None)
 
     run_scenario(scenario)
@@ -132,7 +132,7 @@ def test_the_async_client_decorates_async_functions():
 
 @pytest.mark.parametrize("name", ["a/{acount}", "a/{}", "a/{0}", "a/{account", "a}", "{account!x}", "{account:{w}}"])
 def test_a_wrong_name_fails_before_any_call(name):
-    with pytest.raises(ValueError, match=r"the lock's name .* (\(account, more\)|double a brace)"):
+    with pytest.raises(ValueError, match=r"the lock's name .* (\(account, more\)|for a literal brace, write it twice)"):
         coord.connect_sync().lock(name)(lambda account, **more: None)
 
 
@@ -144,16 +144,22 @@ def test_what_would_run_without_the_lock_is_refused(client):
         yield 1
 
     for generator in (numbers, async_numbers, functools.wraps(numbers)(lambda: numbers())):
-        with pytest.raises(TypeError, match="yields"):
+        with pytest.raises(TypeError, match="is a generator"):
             client.lock("a")(generator)
     for wrapper in (functools.cache(len), classmethod(len), SimpleNamespace):
         with pytest.raises(TypeError, match="directly above `def`"):
             client.lock("a")(wrapper)
     with pytest.raises(TypeError, match="returned a coroutine"):
         client.lock("a")(lambda: asyncio.sleep(0))()
-    with pytest.raises(TypeError, match=r"\{user\} is of the class object, which has no text"):
+    with pytest.raises(
+        TypeError, match=r"\{user\} in the lock's name is of type object, which has no stable string form"
+    ):
         client.lock("a/{user}")(lambda user: None)(object())
-    for value, text in (([object()], "class list, which has no text"), (lambda: 0, "class function"), ({"a"}, "a set")):
+    for value, text in (
+        ([object()], "type list, which has no stable string form"),
+        (lambda: 0, "type function"),
+        ({"a"}, "a set"),
+    ):
         with pytest.raises(TypeError, match=text):
             client.lock("a/{user}")(lambda user: None)(value)
     client.lock("a/{user}")(lambda user: None)(repr(object()))
@@ -224,9 +230,9 @@ def test_fields_work_under_method_decorator(client):
     assert view.post("r") == ["3/r/1"]
     assert view.dispatch("r", number=7) == ["a/7", "b/7"]
     assert asyncio.run(view.get(7)) == view.patch("r", number=7) == ["a/7"]
-    with pytest.raises(ValueError, match=r"has \{numbr\}"):
+    with pytest.raises(ValueError, match=r"contains \{numbr\}"):
         view.put(7)
-    with pytest.raises(ValueError, match=r"has \{number\}"):
+    with pytest.raises(ValueError, match=r"contains \{number\}"):
         view.dispatch("r", 7)
 
 

@@ -118,7 +118,7 @@ def test_a_wait_ends_with_its_event_loop(listener, client, caplog):
         del waiting
         loop.close()
         wait_until(lambda: reports(caplog) and listener.node.keys_below(b"a/") == [held.key])
-    assert "a task awaited lock 'a'" in reports(caplog)[0]
+    assert "a task was waiting for lock 'a'" in reports(caplog)[0]
     gc.collect()
     assert task() is None
 
@@ -259,7 +259,7 @@ os._exit(0)
 def test_the_async_client_warns_if_its_event_loop_is_closed(listener):
     program = [sys.executable, "-c", CLOSED_BEFORE_CLIENT, listener.endpoint]
     ended = subprocess.run(program, capture_output=True, text=True, check=True, timeout=30)
-    assert "RuntimeWarning: an event loop was closed before its client" in ended.stderr
+    assert "RuntimeWarning: an event loop was closed while its coord client was still open" in ended.stderr
 
 
 async def async_rows(lock):
@@ -360,5 +360,5 @@ def test_an_interrupt_at_the_end_of_an_entry_leaves_no_block(listener, client, m
     with pytest.raises(KeyboardInterrupt):
         shared.acquire()
     assert not listener.node.keys_below(b"a/")
-    with pytest.raises(RuntimeError, match="has not taken"):
+    with pytest.raises(RuntimeError, match="this thread has not acquired"):
         shared.release()

@@ -316,7 +316,10 @@ def test_a_wait_ends_and_leaves_no_key() -> None:
         async with holder.session() as first, other.session() as second, first.lock("a", value=b"me") as lock:
             for wait in (0, 0.5, 30):
                 began = trio.current_time()
-                with pytest.raises(LockTimeout, match=f"within {wait} s: {lock.key.decode()} has it, b'me'"):
+                with pytest.raises(
+                    LockTimeout,
+                    match=f"within {wait} s: it is held under the key {lock.key.decode()} with the value b'me'",
+                ):
                     async with second.lock("a", wait=wait):
                         raise AssertionError
                 assert trio.current_time() - began == pytest.approx(wait)
@@ -357,7 +360,7 @@ def test_a_wait_ends_in_time_though_no_node_answers() -> None:
 def test_one_task_of_a_session_holds_or_waits_at_a_time() -> None:
     async def scenario(node: MachineNode, network: Network, opened: list[Client]) -> None:
         async with opened[0].session() as session, session.lock("a"), session.lock("b"):
-            with pytest.raises(ValueError, match="holds or awaits lock 'a'"):
+            with pytest.raises(ValueError, match="holds or is waiting for lock 'a'"):
                 async with session.lock("a", wait=0):
                     raise AssertionError
 

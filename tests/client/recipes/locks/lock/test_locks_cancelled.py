@@ -133,7 +133,7 @@ def test_cancelling_while_the_node_is_silent_takes_a_moment_and_leaves_a_pending
             assert scope.cancelled_caught
             assert trio.current_time() == pytest.approx(began + 2.3)
             began = trio.current_time()
-            with pytest.raises(LockTimeout, match="not removed yet"):
+            with pytest.raises(LockTimeout, match="has not been deleted yet"):
                 async with session.lock("a", wait=4):
                     raise AssertionError
             assert trio.current_time() == pytest.approx(began + 4.3)

@@ -37,7 +37,7 @@ def test_a_task_enters_again_or_fails_at_once(is_session, outer, inner, reentran
                 else:
                     with trio.fail_after(0.1), pytest.raises(ValueError, match="already holds") as raised:
                         await hold(KINDS[inner](source, reentrant=reentrant, wait=9), 0)
-                    assert ("reentrant=True enters only" in str(raised.value)) is reentrant
+                    assert ("reentrant=True only allows" in str(raised.value)) is reentrant
                 await opened[0].put("k", b"", fence=first)
             assert node.keys_below(b"a/") == []
             await hold(KINDS[inner](source, wait=0), 0)

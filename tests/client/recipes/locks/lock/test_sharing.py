@@ -205,7 +205,10 @@ def test_reentering_is_refused_and_the_lock_stays_held(make: Make) -> None:
         shared = make(session)
         for inner in (shared, make(session)):
             async with shared:
-                with pytest.raises(ValueError, match=r"already holds or awaits .*: leave that block first"):
+                with pytest.raises(
+                    ValueError,
+                    match=r"already holds or is waiting for .*: exit the `with` block that requested it first",
+                ):
                     await inner.__aenter__()
                 await run_until_idle()
                 assert node.keys_below(b"a/")
@@ -219,7 +222,7 @@ def test_another_object_of_the_session_is_refused_to_another_task(kind: str) -> 
 
     async def work(node: MachineNode, session: Session, client: Client) -> None:
         async def other() -> None:
-            with pytest.raises(ValueError, match="use a session for each task"):
+            with pytest.raises(ValueError, match="use a separate session for each task"):
                 await make(session).__aenter__()
 
         async with make(session), trio.open_nursery() as nursery:
@@ -250,7 +253,7 @@ def test_a_task_does_not_leave_the_block_of_another(make: Make) -> None:
         shared = make(session)
 
         async def other() -> None:
-            with pytest.raises(RuntimeError, match="the task that entered it has to leave it"):
+            with pytest.raises(RuntimeError, match="only the task that entered its block may exit that block"):
                 await shared.__aexit__(None, None, None)
 
         async with shared as held, trio.open_nursery() as nursery:
@@ -379,9 +382,9 @@ def test_a_watch_and_an_observation_serve_one_task_at_a_time_and_can_be_reentere
         owners = client.observe("a")
         for number in range(3):
             async with watch, owners:
-                with pytest.raises(ValueError, match="make another one"):
+                with pytest.raises(ValueError, match="create another one"):
                     await watch.__aenter__()
-                with pytest.raises(ValueError, match="make another one"):
+                with pytest.raises(ValueError, match="create another one"):
                     await owners.__aenter__()
                 await client.put("k", b"%d" % number)
                 batch = await anext(watch)

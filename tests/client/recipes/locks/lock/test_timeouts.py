@@ -40,7 +40,7 @@ def test_a_held_lock_is_taken(make, wait, holder):
             keys = node.keys_below(b"")
             error, took_s = await failure_of(make(opened[0], wait=wait))
             assert (type(error), took_s) == (LockTaken, wait)
-            assert ("has it" if holder else "another task") in str(error)
+            assert ("it is held under the key" if holder else "another task") in str(error)
             assert node.keys_below(b"") == keys
 
     run_scenario(scenario, 2)

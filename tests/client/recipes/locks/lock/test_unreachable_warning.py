@@ -14,7 +14,7 @@ from coord.client.recipes.locks.lock import unreachable
 from tests.client.recipes.async_rig import ONE, run_scenario
 from tests.client.recipes.blocking_rig import a_client, served
 
-WARNING = "a lock is unreachable"
+WARNING = "a lock could not be acquired because the cluster is unavailable"
 
 
 @pytest.mark.parametrize("wait", [0, 2])

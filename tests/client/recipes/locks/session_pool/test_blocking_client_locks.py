@@ -89,16 +89,18 @@ def test_a_lock_is_held_across_calls(listener, client):
     with pytest.raises(ValueError, match="already holds"):
         client.lock("b").acquire()
     with ThreadPoolExecutor(1) as pool:
-        assert "belongs to each block" in str(pool.submit(client.put, "k", b"", fence=lock).exception())
+        assert "is only available on the object that you get by entering" in str(
+            pool.submit(client.put, "k", b"", fence=lock).exception()
+        )
     lock.release()
-    with pytest.raises(RuntimeError, match="has not taken"):
+    with pytest.raises(RuntimeError, match="this thread has not acquired"):
         lock.release()
     second = lock.acquire()
     first.release()
     client.put("k", b"", fence=second)
     second.release()
     assert listener.node.keys_below(b"") == [b"k"]
-    with lock as held, pytest.raises(RuntimeError, match="at the end of its block"):
+    with lock as held, pytest.raises(RuntimeError, match="at the end of its `with` block"):
         held.release()
 
 
@@ -172,7 +174,7 @@ def test_a_lock_is_no_condition(client):
         lambda: not client.semaphore("a", 2),
         lambda: bool(client.session().lock("a")),
     ):
-        with pytest.raises(TypeError, match="a condition takes no lock"):
+        with pytest.raises(TypeError, match="testing a lock in a condition does not acquire it"):
             mistake()
 
     def by_a_variable():

@@ -196,7 +196,7 @@ async def test_a_put_without_the_lease_ends_the_block(node, client, other):
             await other.put(lock.key, b"by hand")
             await trio.sleep(60)
 
-    with pytest.raises(LockLost, match="put its key without its lease"):
+    with pytest.raises(LockLost, match="its key was overwritten by a put without its lease"):
         await lose()
     assert not node.keys_below(b"")
 

@@ -40,7 +40,7 @@ def test_a_view_follows_added_and_removed_instances() -> None:
             client.lease_revoke(lease)
             wait_until(lambda: [str(instance) for instance in api] == ["10.0.0.2:80"])
             assert len({str(api.pick("random")) for _ in range(10)}) == 1
-            with pytest.raises(NoInstance, match="suits"):
+            with pytest.raises(NoInstance, match=r"no instance of .* matches"):
                 api.pick(where=lambda instance: False)
             assert not api.is_stale
 
@@ -159,5 +159,5 @@ def test_entering_raises_for_no_connection_or_an_invalid_name() -> None:
     with coord.connect_sync("127.0.0.1:1", timeout=0.2) as client:
         with pytest.raises(ConnectionFailed), client.discover("api"):
             raise AssertionError
-        with pytest.raises(ValueError, match="cannot name a service"):
+        with pytest.raises(ValueError, match="is not a valid service name"):
             client.discover("")

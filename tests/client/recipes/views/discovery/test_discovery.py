@@ -242,7 +242,7 @@ def test_entering_raises_what_reading_raises_and_leaves_nothing() -> None:
         network = a_network(nursery, ONE)
         node = network.nodes[ONE]
         async with a_client(network) as client:
-            with pytest.raises(ValueError, match="cannot name a service"):
+            with pytest.raises(ValueError, match="is not a valid service name"):
                 client.discover("")
             node.refusals = [FailedPrecondition("not now")]
             with pytest.raises(FailedPrecondition):

@@ -61,7 +61,7 @@ def test_an_instance_reads_as_it_was_written() -> None:
 
 @pytest.mark.parametrize("service", ["", "/", "/api", "api/", "a" * 1025])
 def test_invalid_service_names_are_refused(service: str) -> None:
-    with pytest.raises(ValueError, match="cannot name a service"):
+    with pytest.raises(ValueError, match="is not a valid service name"):
         service_prefix(service)
 
 
@@ -69,14 +69,14 @@ def test_invalid_addresses_and_metadata_are_refused() -> None:
     for address in ("", "a b", "a\nb", "a\0", "x" * 1025, "\ud800"):
         with pytest.raises(ValueError, match="address"):
             encode_document(address, None)
-    with pytest.raises(TypeError, match="an address is str, not bytes"):
+    with pytest.raises(TypeError, match="an address must be str, not bytes"):
         encode_document(b"10.0.0.5:80", None)  # type: ignore[arg-type]
-    with pytest.raises(TypeError, match="keys of metadata are str, not int: 1"):
+    with pytest.raises(TypeError, match="metadata keys must be str, not int: 1"):
         encode_document("a", {1: "b"})  # type: ignore[dict-item]
-    with pytest.raises(TypeError, match=r"metadata must fit into JSON: .*bytes"):
+    with pytest.raises(TypeError, match=r"metadata must be serializable as JSON: .*bytes"):
         encode_document("a", {"b": b"c"})
     for value in (float("nan"), "\ud800"):
-        with pytest.raises(ValueError, match="metadata must fit into JSON"):
+        with pytest.raises(ValueError, match="metadata must be serializable as JSON"):
             encode_document("a", {"b": value})
     with pytest.raises(ValueError, match=f"{DOCUMENT_BYTES_MAX} are allowed"):
         encode_document("a", {"b": "c" * DOCUMENT_BYTES_MAX})
@@ -184,14 +184,14 @@ def test_where_filters_the_instances_and_no_match_is_a_clear_error() -> None:
     view.show(an_instance(1, "a", zone="x"), an_instance(2, "b", zone="y"))
     for _ in range(3):
         assert view.pick(where=lambda instance: instance.metadata["zone"] == "y").address == "b"
-    with pytest.raises(NoInstance, match="no instance of api suits: 2 are registered"):
+    with pytest.raises(NoInstance, match="no instance of api matches: 2 are registered"):
         view.use(where=lambda instance: False)
     view.show()
     view._set_live(False)
     view.now += 2.5
     view._set_live(False)
     assert (view.is_stale, view.stale_since) == (True, 10.0)
-    with pytest.raises(NoInstance, match=r"when the cluster was last heard, 2\.5 s ago"):
+    with pytest.raises(NoInstance, match=r"at the last contact with the cluster, 2\.5 s ago"):
         view.pick()
     view._set_live(True)
     assert (view.is_stale, view.stale_since) == (False, None)

@@ -32,7 +32,7 @@ def test_an_instance_is_registered_while_the_block_runs() -> None:
             kv = client.get(b"api/instance/%x" % session.lease)
             assert kv is not None
             assert json.loads(kv.value)["metadata"] == {"zone": "b"}
-            with pytest.raises(ValueError, match="holds or awaits"):
+            with pytest.raises(ValueError, match="holds or is waiting for"):
                 session.register("api", ADDRESS).__enter__()
         assert node.keys_below(b"api/") == []
         assert "it is being registered" in repr(registration)
@@ -148,7 +148,12 @@ def test_at_most_four_threads_of_a_check_hang_and_the_rest_of_them_keep_no_insta
         try:
             for _ in range(2):  # the threads of an earlier block count too
                 with registration:
-                    wait_until(lambda: "4 earlier runs have not ended" in registration.why_not and len(hanging) >= 4)
+                    wait_until(
+                        lambda: (
+                            "4 earlier runs of this health check are still hanging" in registration.why_not
+                            and len(hanging) >= 4
+                        )
+                    )
             assert len(hanging) == 4
             is_well.set()
             with registration:

@@ -46,8 +46,8 @@ def test_checks_are_written_as_urls() -> None:
         ("tcp://db:80000", "out of range"),
         ("tcp://db:x", "invalid literal|could not be cast"),
         ("tcp://[::1:80", "Invalid IPv6"),
-        ("http://me@web/", "cannot have a user or a fragment"),
-        ("http://web/#top", "cannot have a user or a fragment"),
+        ("http://me@web/", "must not contain a user name or a #fragment"),
+        ("http://web/#top", "must not contain a user name or a #fragment"),
         ("http://web/a b", "without spaces"),
         ("http://web/\r\nX: y", "without spaces"),
         ("http://wéb/", "in ASCII"),
@@ -180,7 +180,11 @@ def test_a_socket_that_seems_readable_too_early_is_read_again(monkeypatch: pytes
 
 @pytest.mark.parametrize(
     ("name", "status", "why"),
-    [("127.0.0.1", 200, ""), ("127.0.0.1", 503, "status 503"), ("other.example", 200, "its certificate is refused")],
+    [
+        ("127.0.0.1", 200, ""),
+        ("127.0.0.1", 503, "status 503"),
+        ("other.example", 200, "its certificate could not be verified"),
+    ],
 )
 def test_an_https_check_verifies_the_certificate_and_the_status(name, status, why, tmp_path, monkeypatch) -> None:
     authority = trustme.CA()

@@ -93,7 +93,10 @@ def test_an_outage_ends_no_block_and_the_instance_is_registered_afterwards() -> 
             network.cut(ONE)
             async with session.register("api", ADDRESS) as registration:
                 assert not registration.is_registered
-                assert "no endpoint reached" in registration.why_not or registration.why_not == "it is being registered"
+                assert (
+                    "no endpoint could be reached" in registration.why_not
+                    or registration.why_not == "it is being registered"
+                )
                 assert registered(node) == []
                 await trio.sleep(60)
                 assert session.is_lost
@@ -164,7 +167,7 @@ def test_a_permanent_error_is_raised_at_once() -> None:
             async with session.register("api", ADDRESS):
                 await trio.sleep(PAUSE_S + 1)
                 assert len(registered(node)) == 1
-                with pytest.raises(ValueError, match="use a session for each task"):
+                with pytest.raises(ValueError, match="use a separate session for each task"):
                     await session.register("api", "10.0.0.6:80").__aenter__()
                 async with session.register("web", ADDRESS):
                     assert len(registered(node, b"web")) == 1
@@ -375,7 +378,10 @@ def test_a_check_that_outlasts_its_cancellation_fails_in_time_and_hangs_at_most_
             await registration.wait_registered()
             is_well = False
             await trio.sleep(30)
-            assert (len(hanging), registration.why_not) == (4, "check: 4 earlier runs have not ended")
+            assert (len(hanging), registration.why_not) == (
+                4,
+                "check: 4 earlier runs of this health check are still hanging",
+            )
             is_well = True
             hanging[0].set()
             await trio.sleep(5)

@@ -24,15 +24,20 @@ def test_settings_follow_the_keys(caplog: pytest.LogCaptureFixture) -> None:
         with other.settings("api", Limits) as settings:
             first = settings.current
             assert first == Limits(5)
-            with pytest.raises(TimeoutError, match=r"below api/ have not changed within 0\.05 s"):
+            with pytest.raises(TimeoutError, match=r"under api/ have not changed within 0\.05 s"):
                 settings.changed(timeout=0.05)
             client.put("api/colour", b"red")
             assert settings.changed(first, timeout=5) == Limits(5, "red")
             assert settings.changed(first) is settings.current  # returns at once
             client.put("api/rate", b"many")
-            wait_until(lambda: "the settings below api/ stay as they were: rate: 'many' is no int" in caplog.messages)
+            wait_until(
+                lambda: (
+                    "the new settings under api/ are invalid, so the previous values remain in use: "
+                    "rate: 'many' is not a valid int" in caplog.messages
+                )
+            )
             assert settings.current == Limits(5, "red")
-            with pytest.raises(ValueError, match="there are no valid settings below api/"):
+            with pytest.raises(ValueError, match="the settings under the prefix api/ are invalid"):
                 other.settings("api", Limits).__enter__()
             waiting, raised = in_thread(settings.changed)
         ended(waiting)

@@ -67,7 +67,10 @@ def test_a_class_that_takes_no_arguments_is_refused() -> None:
 
         rate: int = 100
 
-    with pytest.raises(TypeError, match="Forgotten takes no arguments: make it a dataclass"):
+    with pytest.raises(
+        TypeError,
+        match="Forgotten cannot hold settings, because its constructor takes no arguments: make it a dataclass",
+    ):
         Schema(Forgotten)
 
 

@@ -70,7 +70,10 @@ def test_invalid_settings_change_nothing_and_are_logged_once(caplog: pytest.LogC
             node.put(b"api/colour", b"red")
             await run_until_idle()
             assert settings.current == Limits()
-            assert logged() == ["the settings below api/ stay as they were: rate: 'many' is no int"]
+            assert logged() == [
+                "the new settings under api/ are invalid, so the previous values remain in use: "
+                "rate: 'many' is not a valid int"
+            ]
             node.put(b"api/rate", b"7")
             await run_until_idle()
             assert settings.current == Limits(7, "red")
@@ -91,7 +94,9 @@ def test_invalid_settings_at_the_start_are_an_error() -> None:
         node = network.nodes[ONE]
         node.put(b"api/rate", b"many")
         async with a_client(network) as client:
-            with pytest.raises(ValueError, match=r"^there are no valid settings below api/: rate: 'many' is no int$"):
+            with pytest.raises(
+                ValueError, match=r"^the settings under the prefix api/ are invalid: rate: 'many' is not a valid int$"
+            ):
                 async with limits(client):
                     raise AssertionError
             await run_until_idle()
@@ -160,7 +165,7 @@ def test_settings_start_from_their_last_known_values_in_an_outage(tmp_path, capl
         assert '"rate": "7"' in file.read_text()
 
     run(test)
-    assert f"the settings below api/ start from {file}: " in caplog.text
+    assert f"the settings under api/ were loaded from the cache file {file}, because " in caplog.text
     assert [one.name for one in file.parent.iterdir()] == [file.name]
 
 
@@ -196,7 +201,7 @@ def test_a_file_that_is_missing_or_wrong_gives_no_defaults_and_is_replaced(text,
         network = a_network(nursery, ONE)
         network.cut(ONE)
         async with a_client(network, lazy=True) as client:
-            with pytest.raises(ConnectionFailed, match=f"cannot start from {file} either"):
+            with pytest.raises(ConnectionFailed, match=f"cannot be loaded from the cache file {file} either"):
                 await client.settings("api", Limits, cache_file=file).__aenter__()
             network.down.clear()
             async with client.settings("api", Limits, cache_file=file, timeout=30):
@@ -234,4 +239,4 @@ def test_settings_work_if_their_file_cannot_be_written(tmp_path, caplog) -> None
             assert settings.current == Limits()
 
     run(test)
-    assert caplog.text.count(f"the settings below api/ are not saved in {tmp_path}") == 1
+    assert caplog.text.count(f"cannot save the settings under api/ to the cache file {tmp_path}") == 1

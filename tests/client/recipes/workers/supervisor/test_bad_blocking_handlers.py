@@ -101,7 +101,7 @@ def test_stuck_threads_lose_their_items_and_fail_the_supervisor_at_their_bound(m
         thread, raised = in_thread(supervisor.run)
         try:
             ended(thread)
-            assert "2 threads hang" in str(raised[0])
+            assert "2 threads are still hanging" in str(raised[0])
             assert (len(held), len(queue.list_set_aside()), queue.get(60)) == (2, 2, b"")
             assert held[0].lost.is_set()
             with pytest.raises(LockLost, match="time limit"):
@@ -124,7 +124,7 @@ def test_the_bound_on_stuck_threads_counts_beside_the_slots(monkeypatch):
         thread, raised = in_thread(supervisor.run)
         try:
             ended(thread)
-            assert str(raised[0]).startswith("7 threads hang")
+            assert str(raised[0]).startswith("7 threads are still hanging")
         finally:
             supervisor.stop(0)
             may_end.set()
@@ -150,7 +150,7 @@ def test_a_worker_that_has_failed_ends_although_python_waits_for_its_executor(la
         words = [sys.executable, "-c", HANGS_IN_AN_EXECUTOR + last_line, listener.endpoint]
         done = subprocess.run(words, capture_output=True, text=True, timeout=30, check=False)
     assert done.returncode == 1
-    assert "the last one on job 'j': restart the worker" in done.stderr
+    assert "most recently in the work on job 'j': restart the worker" in done.stderr
 
 
 def test_only_a_program_that_dies_of_the_failure_has_its_exit_limited(monkeypatch):
@@ -242,11 +242,11 @@ def test_async_work_is_refused_and_uses_no_attempt():
         queue = client.queue("q")
         supervisor = client.supervisor()
         for work in (Async(), partial(Async()), generates, generates_async):
-            with pytest.raises(TypeError, match="plain function"):
+            with pytest.raises(TypeError, match="must be a regular function"):
                 supervisor.queue("q", work)
         queue.put(b"a")
         supervisor.queue("q", lambda item: idle(item))
-        with pytest.raises(TypeError, match="plain function"):
+        with pytest.raises(TypeError, match="must be a regular function"):
             supervisor.run()
         with client.session() as session, queue.claim(session, wait=0) as item:
             assert item.attempt == 1

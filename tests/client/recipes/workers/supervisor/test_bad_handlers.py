@@ -64,14 +64,15 @@ def test_work_fails_at_its_time_limit_and_the_next_item_goes_on(caplog):
             await trio.sleep(100)
         assert began == [(b"6", 1, 0), (b"6", 2, 5), (b"4", 1, 10), (b"4", 1, 14)]
         (item,) = await queue.list_set_aside()
-        assert item.error == "TimeLimitExceeded: it has passed its time limit of 5 s"
+        assert item.error == "TimeLimitExceeded: the work exceeded its time limit of 5 s"
 
     run_scenario(scenario)
-    failure = "the work on item ID of queue 'q' has failed: it has passed its time limit of 5 s"
+    failure = "the work on item ID of queue 'q' has failed: it exceeded its time limit of 5 s"
     assert without_ids(caplog.messages) == [
         failure,
         failure,
-        "item ID of queue 'q' has used its last attempt, and is set aside",
+        "item ID of queue 'q' failed on its last attempt, so it is set aside and will not be retried "
+        "unless it is put back",
     ]
 
 
@@ -135,7 +136,7 @@ def test_work_is_logged_if_it_lasts_much_longer_than_before(caplog):
 
     run_scenario(scenario)
     for name, seconds in (("q", [398, 796]), ("r", [60, 120, 240, 480, 960])):
-        lasted = [one.args[1] for one in caplog.records if "unusual" in one.msg and f"'{name}'" in one.args[0]]
+        lasted = [one.args[1] for one in caplog.records if "unusually long" in one.msg and f"'{name}'" in one.args[0]]
         assert lasted == pytest.approx(seconds, abs=1)
 
 
@@ -162,7 +163,7 @@ def test_an_item_that_outlasts_stop_after_stop_is_set_aside(grace, time_limit, a
                 await trio.sleep(10)
                 supervisor.stop()
         assert began == attempts
-        assert ["may hang" in item.error for item in await queue.list_set_aside()] == [True] * (2 in attempts)
+        assert ["may be hanging" in item.error for item in await queue.list_set_aside()] == [True] * (2 in attempts)
 
     run_scenario(scenario)
 
@@ -509,7 +510,7 @@ def test_a_run_is_not_recorded_late_over_what_another_has_done(other, set_date, 
                 assert json.loads((await client.get("j/once/runs")).value)[-1]["status"] != "succeeded"
 
     run_scenario(scenario)
-    assert "it may run again" in caplog.text
+    assert "the job may run again" in caplog.text
 
 
 # -- stops
@@ -604,11 +605,11 @@ def test_plain_work_is_refused_when_it_is_given_and_wrappers_are_not():
         supervisor = opened[0].supervisor()
         async with opened[0].session() as session:
             for work in (Plain(), Plain().__call__, partial(Plain()), lambda _: True, generates, generates_async):
-                with pytest.raises(TypeError, match="takes an async function"):
+                with pytest.raises(TypeError, match="the work must be an async function"):
                     supervisor.queue("q", work)
-                with pytest.raises(TypeError, match="takes an async function"):
+                with pytest.raises(TypeError, match="the work must be an async function"):
                     await session.once("j", work, id="a")
-                with pytest.raises(TypeError, match="takes an async function"):
+                with pytest.raises(TypeError, match="the work must be an async function"):
                     await session.partitions("g", ["a"], work)
         for work in (Async(), partial(idle), Plain().wraps_async, wraps(generates)(lambda item: idle(item)), print):
             supervisor.queue("q", work)
@@ -628,7 +629,7 @@ def test_work_that_proves_to_be_plain_stops_the_supervisor_and_is_not_repeated(d
         for value in (b"a", b"b"):
             await queue.put(value)
         supervisor.queue("q", lambda item: done.append(time.time()) if does_work else generates(item))
-        with pytest.raises(TypeError, match="takes an async function"):
+        with pytest.raises(TypeError, match="the work must be an async function"):
             await supervisor.run()
         async with opened[0].session() as session, queue.claim(session, wait=0) as item:
             assert (len(done), item.value, item.attempt) == (does_work, b"b" if does_work else b"a", 1)

@@ -69,8 +69,8 @@ def test_work_gets_blocking_objects_with_a_fence_and_keeps_its_thread(caplog):
             assert (isinstance(calls[0], kind), was_lost, calls[0].lost.is_set(), raised) == (True, False, True, [])
         assert (node.leases_left, node.keys_below(b"q/held/")) == ([], [])
         assert [run.status for run in client.runs("j")] == ["succeeded"]
-        assert "the work has raised SystemExit(1)" in caplog.text
-        with pytest.raises(TypeError, match="plain function"):
+        assert "the work function raised SystemExit(1)" in caplog.text
+        with pytest.raises(TypeError, match="must be a regular function"):
             supervisor.queue("q", trio.sleep)
         with pytest.raises(TypeError, match="one argument"):
             supervisor.queue("q", lambda: None)
@@ -98,7 +98,7 @@ def test_a_stop_waits_for_threads_until_the_grace_period_ends():
         supervisor.stop(0)
         ended(thread)
         assert (raised, node.leases_left, item.lost.is_set()) == ([], [], True)
-        with pytest.raises(LockLost, match="its supervisor stops"):
+        with pytest.raises(LockLost, match="its supervisor is shutting down"):
             client.put("k", b"v", fence=item)
         may_end.set()
         with client.session() as session, client.queue("q").claim(session, wait=0) as item:
@@ -266,7 +266,7 @@ def test_closing_the_client_ends_it_and_main_needs_the_main_thread():
         supervisor.partitions("g", ["a"], lambda partition: (owned.put(partition), partition.lost.wait()))
         thread, raised = in_thread(supervisor.main)
         ended(thread)
-        assert "only the main thread gets signals" in str(raised[0])
+        assert "must be called from the main thread, because it handles signals" in str(raised[0])
         thread, raised = in_thread(supervisor.run)
         partition = owned.get(timeout=5)
         client.close()

@@ -62,4 +62,4 @@ def test_a_stop_warns_only_of_work_that_it_cuts_short(caplog, has_finished, last
         await supervisor.run()
 
     run_scenario(scenario)
-    assert ("is handed over" in caplog.text) == warns
+    assert ("is left to another worker" in caplog.text) == warns

@@ -20,7 +20,7 @@ from tests.client.recipes.async_rig import run_scenario
 from tests.node.cluster_rig import until
 
 pytestmark = pytest.mark.slow
-REFUSED = "the supervisor is refused since its profile was replaced"
+REFUSED = "the supervisor has had no access to the cluster since its profile file was replaced"
 
 
 @asynccontextmanager
@@ -78,7 +78,7 @@ def test_an_idle_session_is_lost_with_its_user_and_a_busy_one_is_not(scene):  # 
         async with app.connect() as client, client.session() as idle, client.session() as busy, busy.lock("/a"):
             app.save(user="bob")
             await cluster.advance(4)
-            with pytest.raises(SessionLost, match="the client has changed its user"):
+            with pytest.raises(SessionLost, match="the client is now logged in as a different user"):
                 async with idle.lock("/b"):
                     pass
             with pytest.raises(PermissionDenied):

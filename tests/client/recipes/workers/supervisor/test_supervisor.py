@@ -103,7 +103,10 @@ def test_an_item_has_the_attempts_and_delays_that_were_given(set_date, caplog):
         assert [item.error for item in await opened[0].queue("q").list_set_aside()] == ["OSError"]
 
     run_scenario(scenario)
-    assert without_ids(caplog.messages)[3:] == ["item ID of queue 'q' has used its last attempt, and is set aside"]
+    assert without_ids(caplog.messages)[3:] == [
+        "item ID of queue 'q' failed on its last attempt, so it is set aside and will not be retried "
+        "unless it is put back"
+    ]
 
 
 def test_an_error_after_hand_back_does_not_say_that_the_item_is_set_aside(caplog):
@@ -157,7 +160,8 @@ def test_a_stop_takes_nothing_new_lets_work_finish_and_hands_the_rest_over(caplo
 
     run_scenario(scenario)
     assert without_ids(caplog.messages) == [
-        "the work on item ID of queue 'q' did not finish within the grace period, and is handed over"
+        "the work on item ID of queue 'q' did not finish within the shutdown grace period, "
+        "and is left to another worker"
     ]
 
 
@@ -205,12 +209,12 @@ def test_all_work_goes_on_after_an_outage_that_costs_the_session(set_date, caplo
             await trio.sleep(30)
             assert sorted(begun[3:]) == ["Item", "Partition", "Run"]
             assert len(node.leases_left) == 1
-            warnings = caplog.text.count("the supervisor waits for the cluster")
+            warnings = caplog.text.count("the supervisor is waiting for the cluster")
             assert 1 <= warnings <= 2
             network.cut(ONE)
             await trio.sleep(60)
-            assert caplog.text.count("the supervisor waits for the cluster") == 2 * warnings
-            assert "has failed" not in caplog.text
+            assert caplog.text.count("the supervisor is waiting for the cluster") == 2 * warnings
+            assert "failed" not in caplog.text
 
     run_scenario(scenario)
 
@@ -299,7 +303,7 @@ def test_a_run_that_hangs_elsewhere_is_logged_and_ends_nothing(set_date, caplog)
             assert began
 
     run_scenario(scenario, 2)
-    assert "a period is skipped: job 'j' was not acquired" in caplog.text
+    assert "a scheduled run of a job is skipped: job 'j' was not acquired" in caplog.text
 
 
 def test_a_failed_job_is_tried_again_later_and_later_and_anew_in_the_next_period(set_date):
@@ -337,7 +341,7 @@ def test_a_job_that_runs_at_most_once_waits_for_the_next_period_after_a_failure(
         assert began == [0, 60]
 
     run_scenario(scenario)
-    assert caplog.text.count("it runs at most once") == 2
+    assert caplog.text.count("the job is set to run at most once") == 2
 
 
 @pytest.mark.parametrize(("takes_s", "status"), [(5, "succeeded"), (50, "failed")])
@@ -482,17 +486,17 @@ def test_misuse_gets_a_sentence_before_anything_runs():
         busy.job("j", idle, every=1)
         busy.partitions("j", ["a"], idle)
         for misuse, text in (
-            (lambda: opened[0].supervisor(grace=-1), "grace is 0 or more seconds"),
+            (lambda: opened[0].supervisor(grace=-1), "grace must be 0 or more seconds"),
             (lambda: supervisor.stop("1s"), "grace must be a number"),
-            (lambda: supervisor.queue("q", idle, concurrency=0), "concurrency is 1 to 1000"),
-            (lambda: supervisor.queue("q", idle, attempts=0), "at least one attempt"),
+            (lambda: supervisor.queue("q", idle, concurrency=0), "concurrency must be 1 to 1000"),
+            (lambda: supervisor.queue("q", idle, attempts=0), "attempts must be at least 1"),
             (lambda: supervisor.job("", idle, every=1), "the name of a job"),
             (lambda: supervisor.queue("q", None), "work must be a function"),
             (lambda: supervisor.queue("q", lambda: None), "one argument"),
             (lambda: busy.job(b"j", idle, every=2), "has the job 'j' already"),
             (lambda: busy.partitions("j", ["b"], idle), "has the group 'j' already"),
-            (lambda: supervisor.partitions("g", "ab", idle), "as a list"),
-            (lambda: supervisor.job("j", idle, every="daily"), "a period is"),
+            (lambda: supervisor.partitions("g", "ab", idle), "names must be a list"),
+            (lambda: supervisor.job("j", idle, every="daily"), "a period must be"),
         ):
             with pytest.raises((TypeError, ValueError), match=text):
                 misuse()
@@ -502,9 +506,9 @@ def test_misuse_gets_a_sentence_before_anything_runs():
         supervisor.stop()
         await supervisor.run()
         assert node.rig.machine.revision == 1
-        with pytest.raises(ValueError, match="runs only once"):
+        with pytest.raises(ValueError, match="can be run only once"):
             await supervisor.run()
-        with pytest.raises(ValueError, match="no more work"):
+        with pytest.raises(ValueError, match=r"cannot add .* to a supervisor that has already been started"):
             supervisor.queue("q", idle)
 
     run_scenario(scenario)
