@@ -177,7 +177,9 @@ def test_a_voter_that_hears_a_leader_refuses_candidates_and_keeps_its_term() -> 
 
     rig.tick(9)
     rig.step(VoteRequest(3, 1, 2, 5, 1, is_pre=True))
-    assert [reply.refusal for reply in rig.take(VoteReply)] == ["it hears the leader 2"]
+    assert [reply.refusal for reply in rig.take(VoteReply)] == [
+        "it hears the leader 2, so this voter sees no need for an election"
+    ]
 
 
 def test_a_transferee_gets_votes_although_the_leader_is_heard() -> None:
