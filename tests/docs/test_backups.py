@@ -20,7 +20,7 @@ def test_a_restore_goes_back_to_the_moment_before_a_mistake(shell: Shell) -> Non
     assert "Snapshot saved at daily.snapshot: revision 2" in shell.run(start)
     assert shell.run(wait) == "1\n"
     said = shell.run(restore)
-    assert "The archive brought it to revision 3, of 20" in said
+    assert "The archive was replayed up to revision 3, written at 20" in said
     assert said.endswith("greeting\ngood morning\n")
 
 

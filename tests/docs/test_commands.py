@@ -44,5 +44,5 @@ def test_the_page_runs_unchanged(client_shell: Shell) -> None:
         assert re.fullmatch(printed, said), f"{block}\nprinted:\n{said}"
     left = client_shell.run("coord get --prefix '' --keys-only; coord lease list")
     # The teams of other tests share this cluster, and their leases may still live.
-    left = left.replace("others have leases that you may not see: these are 0 of your 0\n", "")
+    left = left.replace("you do not have permission to list all leases, so only your own are shown (0 of 0)\n", "")
     assert left == "images~coord-queue\n\njobs/last\n\nfound 0 leases\n"

@@ -41,7 +41,9 @@ def shell(tmp_path: Path) -> Iterator[Shell]:
 def test_the_page_moves_the_data_of_an_etcd_and_takes_it_back(shell: Shell) -> None:
     start, serve, bring, back = BLOCK.findall(PAGE.read_text(encoding="utf-8"))
     everything = "1 leases, 3 users, 1 roles"
-    assert f"It has all that etcd's file has: 506 changes, {everything}." in shell.run(start)
+    assert f"The restored data has everything that the etcd snapshot has: 506 changes, {everything}." in shell.run(
+        start
+    )
     ready = "until coord get app/color $LOGIN > got.txt 2>&1; do sleep 0.2; done"
     shell.run(f"LOGIN=--user=alice:alice-password\n{serve.strip()} 2> node.log &\n{ready}")
     assert "user name is empty" in shell.run("coord get app/color")

@@ -47,7 +47,7 @@ def test_the_commands_refuse_a_repeat_and_a_bad_period_and_put_with_a_ttl(client
     pay = "coord once pay --id 7 --at-most-once --"
     assert re.fullmatch(r"Error: .*at most once.*\n1\n", client_shell.run(f"{pay} false; {pay} echo paid; echo $?"))
     assert re.fullmatch(
-        r"Error: a period is .*'daily'\n", client_shell.run("coord once a --every daily -- echo ran; true")
+        r"Error: a period must be .*'daily'\n", client_shell.run("coord once a --every daily -- echo ran; true")
     )
     assert re.search(r'"lease":[1-9]', client_shell.run("coord put k v --ttl 30m; coord get k -w json"))
 
@@ -56,8 +56,8 @@ def test_a_command_that_was_told_to_stop_is_no_success(client_shell):
     script = 'trap "exit 0" TERM; touch began; while :; do sleep 0.1; done 2>/dev/null'
     stop = "until [ -e began ]; do sleep 0.1; done; kill $!; wait $!; echo $?"
     warning, error, status = client_shell.run(f"coord once stop --every 2d -- sh -c '{script}' & {stop}").splitlines()
-    assert re.fullmatch(r"Warning: .*--every 2d.*--cron\.", warning)
-    assert (error, status) == ("Error: the command got SIGTERM, so its run is no success", "143")
+    assert re.fullmatch(r"Warning: .*--every 2d.*--cron instead\.", warning)
+    assert (error, status) == ("Error: the command received SIGTERM, so this run counts as failed", "143")
     assert "failed, SIGTERM" in client_shell.run("coord runs stop")
 
 

@@ -33,7 +33,7 @@ def test_the_page_moves_keys_from_etcd_and_back(kind: str, tmp_path: Path) -> No
             wait_equal(etcd, ours)
             assert "The cluster now has 2 keys, 0 leases, 0 users, 0 roles." in run(finish)
             ours.delete("cfg/color")
-            assert "Both sides have the same keys: 1," in run(back)
+            assert "Both clusters have the same keys (1 in total)," in run(back)
             assert etcd.values() == {"cfg/size": "9"}
             run(f"{keep.strip()} > told.txt &")
             until(lambda: etcd.values("copy/") == {"copy/cfg/size": "9"}, TIMEOUT_S, "a copy")

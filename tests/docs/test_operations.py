@@ -30,7 +30,7 @@ def test_the_restore_drill_has_all_data(shell: Shell) -> None:
     file.rename(shell.directory / "coord.snapshot")
     said = shell.run(restore)
     assert "Restored 2 keys" in said
-    assert "The backup has no authentication, and this cluster requires it" in said
+    assert "Authentication was disabled in the backup, but this cluster requires it" in said
     assert "Authentication Status: true" in shell.run("coord auth status --profile drill/client.toml")
     assert shell.run(compare) == "0 added, 0 removed, 0 changed, 2 same\n"
 
@@ -47,8 +47,8 @@ def test_keys_are_copied_as_text(shell: Shell) -> None:
         client.put("cfg/plain", b"other")
         client.delete(b"cfg/\xff\x00")
         trial, done = (shell.run(line).splitlines() for line in imports)
-        assert trial[-1] == "2 keys would be written, 2 are the same"
-        assert done[-1] == "2 keys were written, 2 are the same"
+        assert trial[-1] == "2 keys would be written, 2 already had the same value"
+        assert done[-1] == "2 keys were written, 2 already had the same value"
         assert {pair.key: pair.value for pair in client.range("", prefix=True)} == pairs
 
 

@@ -60,18 +60,20 @@ def test_quotas(run):
     run(re.search(r"^h1# (coord user add .*)", PAGE, re.MULTILINE)[1])
     assert re.search(r"shop +write-bytes +0 B/s +16\.0 KiB/s", run("user limit shop"))
     run("user limit shop --write-bytes=none")
-    assert "--write-bytes takes a size" in run("user add b:secret --write-bytes=fast", fails=True)
-    assert "root has no limits" in run("user add root:secret --write-bytes=1Ki", fails=True)
+    assert "--write-bytes must be a size" in run("user add b:secret --write-bytes=fast", fails=True)
+    assert "root cannot be given limits" in run("user add root:secret --write-bytes=1Ki", fails=True)
     assert run(QUOTAS).count("0 B of 100.0 MiB") == 2
-    assert "There is no quota" in run("quota list")
+    assert "No quota applies" in run("quota list")
     run("user add shop --namespace=shop/ --quota=1Ki --save-profile=shop.toml\n" * 2)
     other = "user add other --no-password"
-    assert "shop/ has another quota" in run(f"{other} --prefix=shop/ --quota=2Ki", fails=True)
+    assert "shop/ already has a different quota" in run(f"{other} --prefix=shop/ --quota=2Ki", fails=True)
     assert "at most 128 bytes" in run(f"{other} --prefix={'p' * 129} --quota=2Ki", fails=True)
-    assert "is missing" in run("user add b --namespace=b/ --quota=1Ki --save-profile=no/b.toml", fails=True)
+    assert "its directory does not exist" in run(
+        "user add b --namespace=b/ --quota=1Ki --save-profile=no/b.toml", fails=True
+    )
     assert "b/" not in run("quota list")
     run(f"{other} --prefix=rival/ --quota=2Ki")
-    assert "a quota needs a prefix" in run("quota set '' --keys=1", fails=True)
+    assert "a quota needs a non-empty prefix" in run("quota set '' --keys=1", fails=True)
 
     run(f"put a {'v' * 900}", "shop")
     said = run(f"put b {'v' * 900}", "shop", fails=True)
@@ -84,10 +86,13 @@ def test_quotas(run):
         assert "906 B of 1.0 KiB" in run(line, "shop")
     assert "rival/" in run("du")
     assert "rival/" not in run("du shop/")
-    assert "The quota of shop/ refused writes of the user shop" in run("explain")
+    explained = " ".join(run("explain").split())
+    assert re.search(
+        r"Writes by the user shop [^,]* were refused, because they would exceed the quota of shop/", explained
+    )
 
     said = run("quota set shop/ --keys=1")
-    assert all(words in said for words in ("1 of 1", "The limit on bytes is removed", "It is full"))
+    assert all(words in said for words in ("1 of 1", "The limit on bytes is removed", "The quota is already used up"))
     assert "The quota of rival/ is removed" in run("quota remove rival/")
 
 
@@ -100,7 +105,7 @@ def test_limits(run):
     assert limits() == limits("shop") == {"requests": 100, "write_bytes": 16384, "leases": 200, "connections": 100}
     assert "needs the role root" in run("user limit shop --clear", "shop", fails=True)
     assert "user name not found" in run("user limit nobody --leases=1", fails=True)
-    assert "root has no limits" in run("user limit root --leases=1", fails=True)
+    assert "cannot set limits for the user root" in run("user limit root --leases=1", fails=True)
     run("user limit shop --clear --leases=2")
     assert limits() == {"leases": 2}
 
@@ -115,8 +120,8 @@ def test_limits(run):
         assert is_on_page(refused.value.text.replace("leases", "requests a second"))
         assert re.search(r"shop +leases +2 +2 +100% +all +1 +1", run("top"))
         assert "The user shop was refused" in run("explain")
-        assert "a limit of your user" in run("lease grant 600", "shop", fails=True)
-        assert "no such connection" in run("clients close 127.0.0.1:1", fails=True)
+        assert "your user has reached one of its limits" in run("lease grant 600", "shop", fails=True)
+        assert "no client connection matches" in run("clients close 127.0.0.1:1", fails=True)
         assert re.search(r"(?s)Connections closed: 1\..*revoked: 2\.", run(STOPS))
         until(lambda: shop.counters.connections_lost, WAIT_S)
         assert [shop.lease_time_to_live(lease).ttl_s for lease in leases] == [-1, -1]
@@ -156,7 +161,7 @@ def test_grpc_and_the_json_gateway_meet_both(host, run):
         metrics = answer.read().decode()
     assert 'coord_user_limit_use{limit="leases"} 1\n' in metrics
     assert 'coord_quota_used{unit="keys"} 1\n' in metrics
-    assert "'coord lease revoke --of-user go' ends all 1" in run("user delete go")
+    assert "to revoke all 1 now, run 'coord lease revoke --of-user go'" in run("user delete go")
     assert "revoked: 1." in run("lease revoke --of-user go")
 
 
@@ -172,6 +177,6 @@ def test_a_lower_version_prints_the_commands_that_set_both_again(run, monkeypatc
         "coord user limit shop --leases 2",
         "coord cert require",
     ]
-    assert "There is no quota" in run("quota list")
+    assert "No quota applies" in run("quota list")
     assert "has no limits" in run("user limit shop")
     assert run("\n".join(commands), fails=True).count("coord upgrade finish") == 5
