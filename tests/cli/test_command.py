@@ -219,7 +219,7 @@ def test_a_wrong_endpoint_is_named() -> None:
         (no_space(), "etcdserver: mvcc: database space exceeded", "compaction"),
         (no_space(), "etcdserver: mvcc: database space exceeded", "outside the data directory"),
         (corrupt(), "etcdserver: corrupt cluster", "alarm list"),
-        (corrupt(), "etcdserver: corrupt cluster", "first find out which is right"),
+        (corrupt(), "etcdserver: corrupt cluster", "first find out which members have the correct data"),
         (OutcomeUnknown("lost"), "lost", "may have been applied: check that"),
         (
             unhealthy("n3 is away"),

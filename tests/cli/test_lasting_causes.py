@@ -64,10 +64,10 @@ def places(tmp_path_factory):
     ("endpoint", "flags", "advice"),
     [
         ("{secure}", "", "https://"),
-        ("https://{plain}", "", "use an http:// endpoint"),
+        ("https://{plain}", "", "use (an )?http://"),
         ("https://{secure}", "", "cacert"),
         ("https://{secure}", "--cacert={dir}/ca.crt", "--cert and --key"),
-        ("{peer}", "", "client port|clients are served at"),
+        ("{peer}", "", "client port|clients must connect to --advertise-client-urls"),
         ("{plain}", "--user={user}:wrong", "coord user passwd"),
     ],
     ids=["TLS required", "no TLS", "unknown CA", "no certificate", "peer port", "wrong password"],
@@ -81,6 +81,7 @@ def test_a_command_ends_with_advice(places, command, endpoint, flags, advice):
     status, _, stderr = run_here(line.split(), clean_environ(COORD_ENDPOINTS=endpoint, COORD_COMMAND_TIMEOUT="60s"))
     assert status != 0
     assert b"waits" not in stderr
+    assert b"is waiting" not in stderr
     assert re.search(advice, stderr.decode())
 
 
@@ -93,4 +94,4 @@ def test_a_command_waits_while_one_endpoint_is_absent(places):
     environ = clean_environ(COORD_ENDPOINTS="{secure},{free}".format(**places), COORD_COMMAND_TIMEOUT="300ms")
     status, _, stderr = run_here(["lock", "a", "--wait=2s", "--", "true"], environ)
     assert status != 0
-    assert stderr.decode().startswith("Warning: this command waits for the cluster: ")
+    assert stderr.decode().startswith("Warning: this command is waiting for the cluster: ")

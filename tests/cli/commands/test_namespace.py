@@ -35,7 +35,7 @@ def test_the_flag_wins_over_the_variable_and_that_over_the_profile(flags, variab
     ("line", "why"),
     [
         ("user add a --namespace=", "--namespace is empty"),
-        ("user add a --namespace=shop", "write shop/"),
+        ("user add a --namespace=shop", "use shop/ instead"),
         ("get a --namespace=a\a", "a namespace must be printable text"),
         ("export --etcd=file --namespace=a/", "cannot use the namespace a/: --etcd always exports the whole cluster"),
         ("import http://127.0.0.1:{port} --namespace=a/", "always writes to the whole cluster"),
@@ -83,7 +83,7 @@ def test_the_profile_keeps_its_namespace(host, shop, monkeypatch, capsys):
     assert host.run("user", "add", "shop", "--namespace=shop/", f"--save-profile={path}") == 0
     for line in (["add", "--namespace=other/"], ["add", "--prefix=shop/"], ["passwd", "--namespace=other/"]):
         assert host.run("user", *line, "shop", f"--save-profile={path}") == 1
-        assert "has the namespace shop/" in capsys.readouterr().err
+        assert "already exists with the namespace shop/" in capsys.readouterr().err
     assert host.run("user", "passwd", "shop", f"--save-profile={path}") == 0
     assert host.run("user", "add", "new:secret", "--prefix=new/") == 0
     assert host.run("user", "passwd", "new", "--namespace=new/", f"--save-profile={copy}") == 0

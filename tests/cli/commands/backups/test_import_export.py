@@ -289,7 +289,7 @@ def test_an_import_waits_at_a_limit_but_not_at_a_quota(
     monkeypatch.setattr("coord.tools.importer.batch.PAUSE_S", 0)
     assert run_import(cluster := LimitedCluster(100), count, bytes(400_000), has_more=False)
     assert cluster.run_to_end()[0] == count
-    assert "the import waits for the cluster: coord: too many requests" in caplog.text
+    assert "the import is waiting for the cluster: coord: too many requests" in caplog.text
     with pytest.raises(QuotaExceeded):
         run_import(LimitedCluster(100, refusal=QuotaExceeded("full")), count, bytes(400_000), has_more=False)
 

@@ -93,7 +93,7 @@ def test_revert_is_refused_if_a_key_is_deleted_while_it_asks(
     )
     status, text = say(client, f"revert --to {target} m/")
     assert status
-    assert "somebody wrote" in text
+    assert "another client wrote" in text
     assert client.get("m/new")
 
 
@@ -102,7 +102,7 @@ def test_revert_says_that_it_is_too_large(client: coord.BlockingClient) -> None:
     client.delete("big/", prefix=True)
     status, text = say(client, f"revert --to {target} big/ --yes")
     assert status
-    assert "revert longer prefixes" in text
+    assert "run it for longer prefixes" in text
     assert say(client, f"revert --to {target} big/0 --yes")[0] == 0
 
 
@@ -172,7 +172,7 @@ def test_a_write_that_alters_the_plan_at_the_last_moment_stops_all_of_it(
 ) -> None:
     before_each(monkeypatch, method, lambda: client.put(key, value) if value else client.delete(key))
     status, text = say(client, f"revert --to {busy} b/ --yes")
-    assert (status, f'somebody wrote "{key}"' in text) == (1, True)
+    assert (status, f'another client wrote "{key}"' in text) == (1, True)
     assert [pair.key for pair in client.range_response("b/", prefix=True).kvs if pair.value == b"1"] == [b"b/same"]
 
 
@@ -223,9 +223,9 @@ def test_a_version_that_a_compaction_has_kept_is_put_back(tmp_path: Path) -> Non
         client.compact(client.put("other", b""))
         client.put_many({"c/a": b"2", "c/ab": b"2"})
         for line, status, words, values in (
-            (f"{gone} c/a", 1, "is compacted", b"22"),
+            (f"{gone} c/a", 1, "has been compacted", b"22"),
             (f"{first} c/", 1, "specify the whole key", b"22"),
-            (f"{first} c/a", 0, "only the key", b"12"),
+            (f"{first} c/a", 0, "Only the key", b"12"),
             (f"{last} c/", 0, "keys that were deleted between the two revisions cannot be restored", b"11"),
         ):
             said = say(client, f"revert --yes --to {line}")

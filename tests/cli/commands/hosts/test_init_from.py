@@ -93,7 +93,7 @@ def test_a_backup_is_restored_once_and_with_the_newest_ca(
     assert "The backup in the pipe was not read" not in said
     saved_ca("members.ca")
     assert init(f"--from={backup}", "--ca=saved") == 1
-    assert "another CA" in capsys.readouterr().err
+    assert "differs from the one that this host already has" in capsys.readouterr().err
     assert contents(HOME / "data") == before
 
 
@@ -123,7 +123,7 @@ def test_a_backup_without_authentication_is_not_open_and_says_so(init: Callable[
         ("--from=whole --ca=saved", "is not the key of"),
         ("--from=whole --at=5", "cannot be used without --archive"),
         ("--from=whole --archive=missing", "is not a directory"),
-        ("--at=5", "needs a backup"),
+        ("--at=5", "can only be used when restoring a backup"),
     ],
 )
 def test_bad_input_changes_nothing(

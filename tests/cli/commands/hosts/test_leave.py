@@ -144,7 +144,7 @@ def test_only_data_and_backups_stay(world: World, answer: Exception | None, caps
     assert main(["leave"]) == 0
     said = capsys.readouterr().err
     assert f"kept in {world.layout.data}/left/" in said
-    assert f"stay in {world.layout.backups}" in said
+    assert f"Backups are kept in {world.layout.backups}" in said
     assert main(["leave", "--delete-data"]) == 0
     assert world.files() == BACKUP
 

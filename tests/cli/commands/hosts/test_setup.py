@@ -130,7 +130,7 @@ def test_a_dry_run_prints_the_files_and_writes_none(words: list[str], tmp_path: 
         ("--dir=. --port=65535", "--port must be between"),
         ("--dir=. --set=initial-cluster-state=new", "cannot change"),
         ("--dir=. --set=listen-client-urls=http://127.0.0.1:1", "only https"),
-        ("--dir=. --set=audti=true", "is audit meant"),
+        ("--dir=. --set=audti=true", "did you mean audit?"),
         ("--dir=. --set=data-dir=data", "relative path"),
     ],
 )

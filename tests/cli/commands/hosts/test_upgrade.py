@@ -119,7 +119,10 @@ def test_status_names_each_step_of_an_upgrade(fake: FakeCluster) -> None:
     assert first == f"n1, 7, {fake.listeners[0].endpoint}, 0.1.0, coord {__version__}"
     assert (status, version) == (1, "cluster version 1 (coord 0.1)")
     # The leader comes last, because it hands over its leadership when it stops.
-    assert step == f"next: install coord {__version__} on n2, then on n3, n1; 'coord upgrade check' tells when"
+    assert (
+        step == f"next: install coord {__version__} on n2, then on n3, n1; "
+        "before each one, run 'coord upgrade check' to see whether it is safe"
+    )
     for name in ("n2", "n3", "n1"):
         fake.nodes[name].release = __version__
         fake.nodes[name].versions = [1, 2, 1, 3600 * 23 + 5]
@@ -174,7 +177,7 @@ def test_status_shows_members_that_are_down_by_their_last_name_and_needs_no_quor
         for listener in fake.listeners[:2]:
             listener.start()
     down, _, alone, _, step = output.splitlines()
-    assert down.startswith(f"n1, 7, {fake.listeners[0].endpoint}, down, its start: ")
+    assert down.startswith(f"n1, 7, {fake.listeners[0].endpoint}, down, its node to start: ")
     assert alone.endswith(f", {__version__}, a leader")
     assert (status, step.startswith("next: start n1, which does not answer at ")) == (1, True)
 
@@ -231,7 +234,8 @@ FINDINGS: list[tuple[str, Callable[[FakeCluster], object], str]] = [
     (
         "--to 0.1",
         lambda fake: lose(fake, "n2", versions=[1, 2, 2, -1]),
-        "n2, has not recorded cluster version 1 in its data directory yet, free space outside that directory",
+        "n2, has not recorded cluster version 1 in its data directory yet, "
+        "if this persists, free disk space outside the data directory",
     ),
 ]
 

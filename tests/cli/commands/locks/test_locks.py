@@ -33,7 +33,7 @@ def test_a_break_does_not_guess(tmp_path: Path) -> None:
         with closing(HTTPConnection(server.endpoint.removeprefix("http://"))) as caller:
             caller.request("POST", "/v3/lock/lock", json.dumps({"name": b64encode(b"job").decode(), "lease": lease}))
             until(lambda: "waits #1" in say(client, "locks")[1], 60, "the waiter in the list")
-            assert "Nobody has job" in say(client, "locks break job --yes")[1]
+            assert "Nobody holds the lock job" in say(client, "locks break job --yes")[1]
             assert "ask that owner to release the key" in say(client, "locks break job --yes")[1]
             assert say(client, f"locks break job --yes --lease={lease:x}")[0] == 1
             assert lease in client.leases()

@@ -300,7 +300,7 @@ def test_once_ends_its_command_at_the_time_limit_and_the_next_caller_runs_it(tea
 
     status, said = once("0.2s", "sleep", "600")
     assert status == 124
-    assert said.endswith("Error: the command has failed: it exceeded its time limit of 0.2 s\n")
+    assert said.endswith("Error: the command has failed: the work exceeded its time limit of 0.2 s\n")
     assert once("1h", "echo", "ran") == (0, "ran\n")
     runs = [(run.status, run.error) for run in team.client.runs(team.name)]
     assert runs == [("succeeded", ""), ("failed", "TimeLimitExceeded")]

@@ -250,7 +250,7 @@ def test_once_takes_a_time_zone_and_says_why_it_skips(shop, say) -> None:
     def once(minute: int, flags: str = "", status: int = 0) -> str:
         return say(f"once shop/report --cron '0 {minute} 0 15 {month} *' {flags} -- true", status=status)
 
-    assert "no time zone 'Berlin'" in once(0, "--timezone Berlin", status=128)
+    assert "time zone 'Berlin' was not found" in once(0, "--timezone Berlin", status=128)
     with shop.session() as session:
         assert session.once("shop/report", lambda _: None, cron=f"0 0 15 {month} *", timezone="XXX-2")
     assert re.search(

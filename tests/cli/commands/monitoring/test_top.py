@@ -85,7 +85,7 @@ def test_top_prints_once_into_a_pipe_and_outlives_its_node_on_a_terminal(tmp_pat
     with node(tmp_path / "node") as server:
         environ = clean_environ(COORD_ENDPOINTS=server.endpoint, TERM="xterm")
         status, out, _ = run_here(["top"], environ)
-        assert (status, out.splitlines()[0]) == (0, b"Healthy, but no member may fail")
+        assert (status, out.splitlines()[0]) == (0, b"Healthy, but the cluster cannot tolerate any member failure")
         assert b"\x1b" not in out
         found = json.loads(run_here(["top", "-w", "json"], environ)[1])
         assert (found["members"][0]["role"], found["locks"], found["missing"]) == ("leader", [], {})

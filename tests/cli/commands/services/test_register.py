@@ -131,15 +131,15 @@ def test_a_check_over_http(server: Server) -> None:
         (["register", "api", "a", "--check-tcp=a:1", "--check-http=http://a"], 128, "mutually exclusive"),
         (["register", "api", "a", "--check-http=ftp://a"], 128, "expected tcp://host:port or http://host:port/path"),
         (["register", "api", "a", "--drain=-1s"], 128, "--drain cannot be negative"),
-        (["register", "api", "a", "--ttl=0"], 128, "a TTL of 0 seconds"),
+        (["register", "api", "a", "--ttl=0"], 128, "invalid TTL of 0 seconds"),
         (["register", "api/", "a"], 128, "is not a valid service name"),
         (["register", "api", "a b"], 128, "is not an address"),
         (["register", "api", "a", "-w", "table"], 4, "table not supported as output format"),
         (["discover"], 128, "discover needs exactly one argument: the name of a service"),
         (["discover", "api", "-w", "fields"], 4, "fields not supported as output format"),
-        (["lock", "a", "--ttl=0"], 128, "a TTL of 0 seconds"),
+        (["lock", "a", "--ttl=0"], 128, "invalid TTL of 0 seconds"),
         (["lock", "a", "--wait=soon"], 1, 'invalid argument "soon" for "--wait" flag'),
-        (["elect", "a", "b", "--ttl=-1"], 128, "a TTL of -1 seconds"),
+        (["elect", "a", "b", "--ttl=-1"], 128, "invalid TTL of -1 seconds"),
     ],
 )
 def test_wrong_arguments_are_refused(server: Server, words: list[str], status: int, error: str) -> None:

@@ -174,7 +174,7 @@ def test_a_file_that_does_not_fit_the_cluster_changes_nothing(host, root):
         before = client.auth_status().revision
         for text, message in (
             ("users.x = {roles = 'y'}", "users.toml: users.x.roles: there is no role y"),
-            ("users.team = {prefix = 'b/'}", "users.toml: users.team: .* the user guest has that role"),
+            ("users.team = {prefix = 'b/'}", "users.toml: users.team: .* would also affect the undeclared user guest"),
             ("users.x = {leases = 0}", "users.toml: users.x.leases: "),
         ):
             assert root.apply("users.new = {}\n" + text, status=3) == ""

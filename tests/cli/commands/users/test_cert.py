@@ -169,7 +169,11 @@ def test_a_name_that_another_command_takes_meanwhile_is_not_replaced(
         ("ca here", "coord cert ca takes no arguments, but got here"),
         ("ca --days 0", "--days must be between 1 and 36500, but is 0"),
         ("node", "coord cert node needs the name of the node"),
-        ("node n1 https://10.0.0.5:7379", '"https://10.0.0.5:7379" is a URL\ngive only its host: 10.0.0.5'),
+        (
+            "node n1 https://10.0.0.5:7379",
+            '"https://10.0.0.5:7379" is a URL, but a host name or an IP address is expected\n'
+            "give only its host: 10.0.0.5",
+        ),
         ("node n1 https://", '"https://" is a URL without a host'),
         ("node n1 10.0.0.5:7379", '"10.0.0.5:7379" must not include a port\ngive only the host: 10.0.0.5'),
         ("node n1 [::1]:7379", '"[::1]:7379" must not include a port\ngive only the host: [::1]'),
@@ -203,7 +207,7 @@ def test_a_ca_that_cannot_sign_is_reported(directory: Path) -> None:
         assert status == 1
         return stderr
 
-    assert error_text() == "Error: certs has no CA\n'coord cert ca --dir certs' makes one\n"
+    assert error_text() == "Error: certs has no CA\ncreate one with 'coord cert ca --dir certs'\n"
     now = datetime.now(UTC)
     write_all(directory, {"ca": make_ca(now - timedelta(days=9), 8)}, replace=False)
     assert "the CA in certs/ca.crt expired on " in error_text()

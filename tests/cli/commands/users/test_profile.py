@@ -48,7 +48,7 @@ def test_an_update_keeps_all_else(tmp_path):
     ("line", "why"),
     [
         ("profile refresh --profile=", "requires exactly one profile"),
-        ("profile refresh a --user=root:x", "leave out --user"),
+        ("profile refresh a --user=root:x", "--user cannot be used here"),
         ("profile refresh /", "not a regular file"),
         ("profile refresh missing.toml", "No such file"),
         ("user passwd a --save-profile=", "is empty"),
@@ -96,7 +96,7 @@ def test_refresh_takes_the_members_and_the_current_cas(host, path, tmp_path, mon
     assert path.read_text() == text
     assert main(["profile", "refresh", str(path), f"--endpoints={host.url.authority}"]) == 0
     assert path.read_text() == render_profile(good) + "# mine\n"
-    assert "left out" in capsys.readouterr().err
+    assert "out of the profile" in capsys.readouterr().err
 
     path.write_text(render_profile(evolve(good, cacert=ended)))
     assert main(["profile", "refresh", f"--profile={path}", f"--cacert={host.dir}/ca.crt", *PATIENT]) == 0

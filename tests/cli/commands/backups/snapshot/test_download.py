@@ -161,7 +161,7 @@ class BusyNode(SlowNode):
     def snapshot(self, backup: int = 0, offset: int = 0, **_: object) -> SnapshotResponse:
         if len(self.polls) < 3:
             with cluster_errors():
-                raise ResourceExhausted("it serves 2 backups already")
+                raise ResourceExhausted("this node is already sending 2 backups")
         return SnapshotResponse(Header(1, 1, 1, 1), 7, len(self.data), self.data[offset:])
 
 
@@ -184,7 +184,7 @@ def test_a_save_can_wait_for_its_turn(data: bytes, monkeypatch: pytest.MonkeyPat
         next(fetch(cast(Settings, RefusingNode(no_leader())), serializable=False, busy_wait_s=60))
     assert not node.polls
     assert b"".join(fetch(cast(Settings, node), serializable=False, busy_wait_s=60)) == data
-    assert capsys.readouterr().err == "Waiting for a node that is busy: it serves 2 backups already\n"
+    assert capsys.readouterr().err == "Waiting for a node that is busy: this node is already sending 2 backups\n"
 
 
 def test_a_refusal_that_all_nodes_give_is_said_once() -> None:

@@ -109,7 +109,7 @@ def test_an_etcd_snapshot_is_read_from_a_pipe_and_bad_input_is_named(tmp_path: P
     words = ["snapshot", "restore", "-", f"--data-dir={tmp_path / 'data'}"]
     for data, message in (
         (gzip.compress(real("3.5")), b"it is compressed by gzip"),
-        (real("3.5")[:50_000], b"is cut off"),
+        (real("3.5")[:50_000], b"is truncated"),
     ):
         status, _, error = run_here(words, clean_environ(), data)
         assert (status, message in error) == (1, True)
