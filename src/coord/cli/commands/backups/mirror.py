@@ -41,7 +41,7 @@ def _mirror(line: Parsed, settings: Settings) -> None:
     if len(line.words) != 2:
         raise bad_arguments(
             "mirror needs two arguments: the endpoints of the source cluster and of the target cluster",
-            "coord mirror SOURCE TARGET --prefix=cfg/",
+            "for example: coord mirror SOURCE TARGET --prefix=cfg/",
         )
     printer = settings.printer("report")
     if line.number("max-txn-ops") < 2:

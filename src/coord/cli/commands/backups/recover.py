@@ -200,8 +200,8 @@ def _possible_losses(survivor: OfflineMember) -> Iterator[str]:
     if names:
         yield (
             f"Writes that only {names} had will be lost. If enough of those members can be started to form a "
-            "majority, start them instead of recovering, unless the disks were restored from snapshots: fencing "
-            "tokens would then repeat. 'coord recover --show' shows how recent each data directory is"
+            "majority, start them instead of recovering, unless their disks were rolled back to disk snapshots: "
+            "fencing tokens would then repeat. 'coord recover --show' shows how recent each data directory is"
         )
         yield (
             f"If {names} come back and reach the new cluster, either the old or the new cluster stops serving. If "
@@ -265,11 +265,11 @@ def _inspect(path: Path, survivor: OfflineMember) -> _Directory:
     (term, index) = survivor.place
     machine = survivor.machine
     row = (str(path), name, str(term), str(index), str(machine.revision), str(survivor.keys), _time(survivor))
-    words = [f"{path}, {name}{f' beside {others}' if others else ''}: {_describe(survivor)}"]
+    words = [f"{path}, {name}{f' (other members: {others})' if others else ''}: {_describe(survivor)}"]
     if survivor.is_alone:
         words.append(
             "  This member has a quorum by itself: start its node instead of recovering, unless its disk was "
-            "restored from a snapshot"
+            "rolled back to a disk snapshot"
         )
     return _Directory(str(path), survivor.place, machine.cluster_id, row, tuple(words))
 

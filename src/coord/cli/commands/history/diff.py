@@ -12,7 +12,7 @@ from coord.cli.flags import Flag, Parsed
 from coord.cli.global_flags import Settings
 from coord.tools.errors import bad_arguments
 
-_USAGE: Final = 'coord diff --from "10m ago" cfg/'
+_USAGE: Final = 'for example: coord diff --from "10m ago" cfg/'
 
 
 def _diff(line: Parsed, settings: Settings) -> None:

@@ -197,8 +197,8 @@ history = Command(
     Each line has the revision, the time and the change. Long values are shortened: 'coord get KEY --rev=N' shows the
     whole value. The author is also shown on a terminal, in JSON, and with --authors or --prefix.
 
-    With --prefix, it lists the newest 100 writes to keys with that prefix, including keys that no longer exist. A write
-    of several keys is shown as one line.
+    With --prefix, it lists the writes to keys with that prefix, including keys that no longer exist. Without --limit or
+    --since, only the newest 100 are listed. A write of several keys is shown as one line.
     """,
     examples="""
     coord history cfg/port

@@ -19,7 +19,7 @@ from coord.client.sync.client import BlockingClient
 from coord.tools.errors import bad_arguments
 from coord.tools.quoting import quote
 
-_USAGE: Final = 'coord revert --to "10m ago" cfg/'
+_USAGE: Final = 'for example: coord revert --to "10m ago" cfg/'
 
 
 def _plan(client: BlockingClient, line: Parsed, prefix: bytes) -> Plan:
@@ -40,7 +40,7 @@ def _revert(line: Parsed, settings: Settings) -> None:
     prefix = prefix_of(line, _USAGE)
     output = Output(settings, "changes")
     if line.on("one-key") and not prefix:
-        raise bad_arguments("--one-key needs a key", "coord revert --to 1200 --one-key cfg/port")
+        raise bad_arguments("--one-key needs a key", "for example: coord revert --to 1200 --one-key cfg/port")
     with settings.client() as client:
         plan = _plan(client, line, prefix)
     for change in plan.changes.values():

@@ -40,7 +40,7 @@ def write_plan(client: BlockingClient, plan: Plan) -> int:
             return revision
         if key := plan.advance(client):
             raise CommandError(
-                f"nothing was changed: another client wrote {quote(key)} after the plan was made",
+                f"nothing was changed: another client wrote {quote(key)} after the revert was planned",
                 hint="run the command again for a new plan. If that key changes constantly, revert longer prefixes "
                 "that do not include it",
             )
@@ -57,7 +57,8 @@ def _guarding_prefix(client: BlockingClient, plan: Plan) -> int | None:
         return client.revert(plan.prefix, values, unchanged_since=plan.seen)
     except errors.Compacted:
         raise CommandError(
-            f"nothing was changed: the history was compacted after the plan was made at revision {plan.seen}"
+            f"nothing was changed: the history was compacted after the revert was planned at revision {plan.seen}. "
+            "Run the command again"
         ) from None
     except errors.ApiError as error:
         if error.kind is errors.Kind.REQUEST_TOO_LARGE:
@@ -119,7 +120,9 @@ def _report_late_write(client: BlockingClient, plan: Plan, revision: int) -> Non
         if key := plan.advance(client, revision - 1):
             show_message(f"Warning: another client wrote {quote(key)} during the revert. That change was not reverted")
     except (CommandError, errors.CoordError) as error:
-        show_message(f"Warning: it is not known whether other keys were written during the revert: {error}")
+        show_message(
+            f"Warning: the revert succeeded, but the check for concurrent writes by other clients failed: {error}"
+        )
 
 
 def _groups(items: list[_Item]) -> list[list[_Item]]:

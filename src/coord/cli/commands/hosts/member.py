@@ -91,8 +91,8 @@ def _add(line: Parsed, settings: Settings) -> None:
     show(printer.member_add(line.words[0], response))
     if needs_token:
         show_message(
-            "This cluster was created by 'coord init': get a token with 'coord invite', and start the new host with "
-            "'coord join'."
+            "The member was added, but hosts normally join a cluster created by 'coord init' with a token. To do "
+            "that, remove this member again, get a token with 'coord invite', and run 'coord join' on the new host."
         )
 
 

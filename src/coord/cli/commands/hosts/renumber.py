@@ -79,7 +79,8 @@ renumber = Command(
         ),
         Flag(
             "member",
-            "The new address of another member's host. Add its peer port if that differs from this host's.",
+            "The new address of another member's host, for when all hosts have new addresses. One member is enough. "
+            "Add its peer port if that differs from this host's.",
             (),
             list_value,
             "HOST[:PORT]",

@@ -180,8 +180,8 @@ def existing_host(line: Parsed, kind: type[Kind]) -> Kind:
     layout = layout_of(line)
     if not _has_settings(layout):
         hint = (
-            "if you ran them with --dir, pass the same --dir here; if only the data volume is left, see 'A volume on "
-            "a new host' in the manual"
+            "if the node was set up with --dir, pass the same --dir here; if only the data volume is left, see "
+            "'A volume on a new host' in the manual"
         )
         raise CommandError(f"neither 'coord init' nor 'coord join' has set up a node in {layout.home}", hint=hint)
     host = host_of(line, kind, read_file(str(layout.settings)))

@@ -59,7 +59,8 @@ def _grant(line: Parsed, settings: Settings) -> None:
 def _revoke_all(line: Parsed, settings: Settings) -> None:
     if line.words or not (user := line.text("of-user")):
         raise bad_arguments(
-            "--of-user needs a user name, and cannot be combined with a lease id", "coord lease revoke --of-user shop"
+            "--of-user needs a user name, and cannot be combined with a lease id",
+            "for example: coord lease revoke --of-user shop",
         )
     printer = settings.printer("report")
     revoked = 0

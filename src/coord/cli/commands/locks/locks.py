@@ -32,7 +32,8 @@ def _locks(line: Parsed, settings: Settings) -> None:
     is_break = list(line.words[:1]) == ["break"]
     if len(line.words) != 2 if is_break else len(line.words) > 1:
         raise bad_arguments(
-            "locks accepts at most one prefix, or 'break' followed by one lock name", "coord locks break jobs/nightly"
+            "locks accepts at most one prefix, or 'break' followed by one lock name",
+            "for example: coord locks break jobs/nightly",
         )
     if wrong := [flag for flag in (("watch",) if is_break else ("yes", "lease")) if flag in line.given]:
         use = "coord locks [PREFIX]" if is_break else "coord locks break NAME"

@@ -47,7 +47,9 @@ def _row(name: str, counts: QueueCounts) -> list[str]:
 
 def _set_aside(line: Parsed, settings: Settings) -> None:
     if len(line.words) != 1:
-        raise bad_arguments("set-aside needs exactly one argument: the name of a queue", "coord queue set-aside mail")
+        raise bad_arguments(
+            "set-aside needs exactly one argument: the name of a queue", "for example: coord queue set-aside mail"
+        )
     name = os.fsencode(line.words[0])
     output = Output(settings, "items")
     count = 0
@@ -68,7 +70,7 @@ def put_back(line: Parsed, settings: Settings) -> None:
     """Run `coord queue put-back`."""
     if not line.words or (len(line.words) > 1) == line.on("all"):
         raise bad_arguments(
-            "put-back needs a queue name, and either item ids or --all", "coord queue put-back mail --all"
+            "put-back needs a queue name, and either item ids or --all", "for example: coord queue put-back mail --all"
         )
     printer = settings.printer("report")
     name = os.fsencode(line.words[0])

@@ -254,7 +254,7 @@ def _nothing(line: Parsed, result: _Report, has_gaps: bool) -> str:
     explainer = result.explainer
     reader = result.reader
     if result.is_own:
-        return "No incidents of yours were found."
+        return "No incidents that affected your user were found."
     if result.history is not None:
         return "No loss of this lock, service or key was found."
     if not reader.events:

@@ -25,7 +25,9 @@ _REACHABLE: Final = "the cluster can be reached again"
 
 def _discover(line: Parsed, settings: Settings) -> None:
     if len(line.words) != 1:
-        raise bad_arguments("discover needs exactly one argument: the name of a service", "coord discover api")
+        raise bad_arguments(
+            "discover needs exactly one argument: the name of a service", "for example: coord discover api"
+        )
     service = os.fsencode(line.words[0])
     printer = settings.printer("instances")
     try:

@@ -31,7 +31,7 @@ def _register(line: Parsed, settings: Settings) -> None:
     if len(words) != 2:
         raise bad_arguments(
             "register needs two arguments: a service name, and the address of the instance",
-            "coord register api 10.0.0.5:80",
+            "for example: coord register api 10.0.0.5:80",
         )
     service, address = words
     check = _check_of(line)

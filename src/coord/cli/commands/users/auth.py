@@ -73,7 +73,7 @@ def _check(line: Parsed, settings: Settings) -> None:
     if not is_safe:
         words = ["these clients are not logged in as an existing user, so 'coord auth enable' would lock them out:"]
     elif found:
-        words = ["no client is connected without a user now, but these were within the last hour:"]
+        words = ["no client is connected without a user now, but these clients had no user within the last hour:"]
     if settings.format == "simple":
         report = Report("clients", (), (), {}, [*words, *(one.description for one in found)])
     else:
@@ -109,7 +109,7 @@ def _reset_root(line: Parsed, settings: Settings) -> None:
     if not Wait(_RESET_TIMEOUT_S).until(lambda: not reset_file.exists()):
         reset_file.unlink(missing_ok=True)
         raise CommandError(
-            "timed out waiting for the node to apply the new password",
+            "timed out waiting for the node to apply the new password, which may or may not take effect",
             hint="check that the node is running and that its cluster has a leader, then try again",
         )
     show(b"Password updated\n")

@@ -58,7 +58,11 @@ def _begin(client: BlockingClient, status: CaStatus, wait_s: float) -> None:
     status = take_step(client, status, wait_s)
     _warn_of_missing(status)
     head = "The cluster has a new CA, and the old one still works. Now give the new one to the clients:"
-    show(text_lines([head, *_HOW, "Then run 'coord ca rotate' again to retire the old CA."]))
+    tail = (
+        "Then run 'coord ca rotate' again to list the clients that may still need the old CA, and 'coord ca rotate "
+        "--yes' to retire it."
+    )
+    show(text_lines([head, *_HOW, tail]))
 
 
 def _end(client: BlockingClient, status: CaStatus, wait_s: float) -> None:

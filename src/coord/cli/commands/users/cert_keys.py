@@ -144,7 +144,7 @@ def _ask(settings: Settings, member: Member) -> KeyStatus:
     if status is None:
         raise CommandError(f"{member.name} has no host key that could be registered", hint=_NOT_FROM_INIT)
     if not member.key:
-        hint = "a member registers its key automatically, within seconds after 'coord upgrade finish'"
+        hint = "a member registers its key within seconds after 'coord upgrade finish'; then repeat this command"
         raise CommandError(f"{member.name} has not registered its key yet", hint=hint)
     if member.key != status.key:
         hint = (

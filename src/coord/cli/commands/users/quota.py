@@ -93,7 +93,7 @@ def _set(line: Parsed, settings: Settings) -> None:
         while (found := [one for one in known_quotas(client) if one.prefix == prefix]) and found[0].is_counting:
             wait.pause()
     words = [
-        f"The limit on {unit} is removed, because --{unit} was not given."
+        f"The previous limit on {unit} was removed, because --{unit} was not given."
         for one in before
         for unit, old, new in (("bytes", one.bytes_max, bytes_max), ("keys", one.keys_max, keys_max))
         if old and not new

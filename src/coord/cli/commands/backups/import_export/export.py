@@ -17,11 +17,12 @@ def _export(line: Parsed, settings: Settings) -> None:
         if line.words or line.given.keys() & {"prefix", "from-key", "rev", "consistency"}:
             raise bad_arguments(
                 "--etcd always exports the whole cluster at its current revision, and cannot select keys",
-                "coord export --etcd=etcd.snapshot",
+                "for example: coord export --etcd=etcd.snapshot",
             )
         if file == "-":
             raise bad_arguments(
-                "--etcd cannot write to standard output: specify a file or URL", "coord export --etcd=etcd.snapshot"
+                "--etcd cannot write to standard output: specify a file or URL",
+                "for example: coord export --etcd=etcd.snapshot",
             )
         settings.refuse_namespace(
             "--etcd always exports the whole cluster at its current revision, and cannot select keys"

@@ -59,7 +59,8 @@ _RUNNING_ETCD_FLAGS: Final = (
 def _import(line: Parsed, settings: Settings) -> None:
     if len(line.words) != 1:
         raise bad_arguments(
-            "import needs exactly one argument: a file or a URL", "coord import cfg.jsonl, or - for standard input"
+            "import needs exactly one argument: a file or a URL",
+            "for example: coord import cfg.jsonl (- reads standard input)",
         )
     printer = settings.printer("report")
     name = line.words[0]
@@ -73,7 +74,7 @@ def _import(line: Parsed, settings: Settings) -> None:
         return
     for flag in _RUNNING_ETCD_FLAGS:
         if flag.name in line.given:
-            hint = f"coord import http://127.0.0.1:2379 --{flag.name}{flag.metavar and '='}{flag.metavar}"
+            hint = f"for example: coord import http://127.0.0.1:2379 --{flag.name}{flag.metavar and '='}{flag.metavar}"
             raise bad_arguments(
                 f"--{flag.name} works only with the URL of a running etcd, but {name} is not such a URL", hint
             )

@@ -36,7 +36,7 @@ def _new_object(text: str) -> Iterator[BinaryIO]:
     if url.is_folder:
         raise bad_arguments(
             "the URL of --etcd must end in a file name, not in a folder",
-            f"coord export --etcd={url.beside('etcd.snapshot')}",
+            f"for example: coord export --etcd={url.beside('etcd.snapshot')}",
         )
     storage = storage_of(url)
     storage.check_bucket(url)

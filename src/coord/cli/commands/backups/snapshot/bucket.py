@@ -128,8 +128,8 @@ class Stored:
             names = self.storage.names(folder)
         except (DeniedError, OddNameError) as error:
             show_message(
-                "Warning: cannot list the other backups in the folder, so the new revision may not be higher than "
-                f"theirs: {error.text}"
+                "Warning: cannot list the other backups in the folder. The restore continues, but its new revision "
+                f"may not be higher than theirs: {error.text}"
             )
             return policy
         found = highest(backups_among(names), url.key.removeprefix(folder.key))

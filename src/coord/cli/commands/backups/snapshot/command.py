@@ -47,7 +47,7 @@ def _save(line: Parsed, settings: Settings) -> None:
     if name == PIPE and sys.stdout.isatty():
         raise bad_arguments(
             "cannot write a binary snapshot to a terminal: redirect standard output, or specify a file",
-            "coord snapshot save - | gzip > backup.gz",
+            "for example: coord snapshot save - | gzip > backup.gz",
         )
     if line.text("consistency") not in ("l", "s"):
         raise bad_arguments(
@@ -92,7 +92,7 @@ def _fetch(line: Parsed, settings: Settings) -> None:
     if len(line.words) != 2 or line.words[1] == PIPE or is_url(line.words[1]):
         raise bad_arguments(
             "fetch needs two arguments: the URL of a backup, and a local file to save it in",
-            f"coord snapshot fetch {EXAMPLE} backup.snapshot",
+            f"for example: coord snapshot fetch {EXAMPLE} backup.snapshot",
         )
     printer = settings.printer("report")
     stored = Stored.find(line.words[0])

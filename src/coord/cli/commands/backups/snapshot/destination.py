@@ -48,7 +48,7 @@ def destination_of(line: Parsed) -> tuple[BucketUrl | None, int]:
         if "keep" in line.given and (url is None or not url.is_folder):
             raise bad_arguments(
                 "--keep works only with an object storage URL that ends in a slash",
-                f"coord snapshot save {EXAMPLE} --keep=7",
+                f"for example: coord snapshot save {EXAMPLE} --keep=7",
             )
     except CommandError:
         if has_comment:

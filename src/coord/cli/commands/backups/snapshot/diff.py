@@ -68,7 +68,7 @@ def _diff(line: Parsed, settings: Settings) -> None:
         if not 1 <= len(line.words) <= 2:
             raise bad_arguments(
                 "snapshot diff needs one or two snapshot files as arguments",
-                "coord snapshot diff old.snapshot new.snapshot",
+                "for example: coord snapshot diff old.snapshot new.snapshot",
             )
         printer = settings.printer("report")
         prefix = line.text("prefix").encode("utf-8", "surrogateescape")

@@ -160,7 +160,8 @@ def new_file(path: Path) -> Iterator[BinaryIO]:
     """Yield a temporary file beside `path`. If the block succeeds, the file is synced and renamed to `path`."""
     if path.exists() and not path.is_file():
         raise CommandError(
-            f"cannot write to {path}: it exists, and is not a regular file", hint="'-' writes to standard output"
+            f"cannot write to {path}: it exists, and is not a regular file",
+            hint="to write to standard output, pass '-' as the file",
         )
     path = path.resolve()
     part = path.with_name(f".{path.name}.part")

@@ -91,4 +91,7 @@ def _send(settings: Settings, endpoint: str, interval_s: int) -> str:
 
 
 def _warn(problem: str, failures: Sequence[str]) -> None:
-    show_message(f"Warning: the backup is saved, but {problem}: {'; '.join(failures)}")
+    show_message(
+        f"Warning: the backup is saved, but {problem}, so the alert CoordBackupOverdue may be wrong: "
+        f"{'; '.join(failures)}"
+    )

@@ -40,7 +40,7 @@ def file_of(line: Parsed) -> str:
     if len(line.words) != 1:
         raise bad_arguments(
             "this command needs exactly one argument: a snapshot file or URL",
-            "coord snapshot save backup.snapshot, or - for a pipe",
+            "for example: backup.snapshot, or - for a pipe",
         )
     return line.words[0]
 
@@ -52,13 +52,18 @@ def locate(name: str | Stored) -> str | Stored:
 
 _SPARE_BYTES: Final = 256 * MIB
 _FOREIGN: Final = (
-    (0, b"age-encryption.org", "it is encrypted", "age -d -i KEY {0} | coord snapshot verify -"),
-    (0, b"{", "it looks like keys exported as JSON", "coord import {0}"),
+    (
+        0,
+        b"age-encryption.org",
+        "it is encrypted",
+        "decrypt it first, for example: age -d -i KEY {0} | coord snapshot verify -",
+    ),
+    (0, b"{", "it looks like keys exported as JSON", "to import these keys, run: coord import {0}"),
     (
         16,
         b"\xde\xc0\xef\xbe",
         "it is the database file from a node's data directory",
-        "coord recover --show DIR needs the whole data directory. This file alone is not enough",
+        "this file alone cannot be restored. If you have the whole data directory, run: coord recover --show DIR",
     ),
 )
 """Kinds of files that are often mistaken for snapshots. Each entry has the offset of the magic bytes, those bytes, a
@@ -83,7 +88,8 @@ def open_snapshot(name: str | Stored, *, is_checked: bool = True) -> Iterator[tu
     path = Path(name)
     if path.is_dir():
         has_backups = bool(backups_among(one.name for one in path.glob("*")))
-        hint = list_hint(name) if has_backups else f"coord recover --show {shlex.quote(name)}"
+        recover = f"if it is a node's data directory, inspect it with: coord recover --show {shlex.quote(name)}"
+        hint = list_hint(name) if has_backups else recover
         raise CommandError(f"{name} is a directory, not a snapshot file", hint=hint)
     with path.open("rb") as file, pointing_to_list(str(path.parent)) if backups_among([path.name]) else nullcontext():
         if not file.seekable():

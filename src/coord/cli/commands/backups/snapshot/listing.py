@@ -21,7 +21,8 @@ from coord.tools.errors import bad_arguments, file_errors
 def _list(line: Parsed, settings: Settings) -> None:
     if len(line.words) != 1 or not line.words[0]:
         raise bad_arguments(
-            "snapshot list needs exactly one argument: a directory or a URL", f"coord snapshot list {EXAMPLE}"
+            "snapshot list needs exactly one argument: a directory or a URL",
+            f"for example: coord snapshot list {EXAMPLE}",
         )
     printer = settings.printer("report")
     folder = line.words[0].removesuffix("/") + "/"

@@ -151,7 +151,7 @@ def _change(settings: Settings, wanted: int, release: str = "") -> None:
             _refuse_large_values(settings, view, version, current)
             version = _set(client, version, current)
         for what, command in dropped:
-            show_message(f"{what} dropped; to undo that after the next upgrade, run: {command}")
+            show_message(f"{what} after the next upgrade, run: {command}")
         view = _wait_for_version(client, version)
         if wanted:
             # Search once more for values that are too large for the older release. Clients could still write such
@@ -168,14 +168,17 @@ def _dropped(client: BlockingClient, version: int, current: int) -> list[tuple[s
     """Return the settings that lowering the cluster to `version` drops, each with the command to recreate it."""
     found = []
     if QUOTAS.is_on(current) and not QUOTAS.is_on(version):
-        found += [("a quota is", command_of(one)) for one in known_quotas(client)]
+        found += [("a quota was dropped; to set it again", command_of(one)) for one in known_quotas(client)]
     if USER_LIMITS.is_on(current) and not USER_LIMITS.is_on(version):
-        found += [("the limits of a user are", command) for command in limit_commands(client)]
+        found += [
+            ("the limits of a user were dropped; to set them again", command) for command in limit_commands(client)
+        ]
     if REGISTERED_KEYS.is_on(current) and not REGISTERED_KEYS.is_on(version) and keys.requires_keys(client):
         _refuse_during_rotation(client)
         what = (
-            "a removed host can log in as root again, because all registered certificate keys, including those of "
-            "users, are"
+            "all registered certificate keys were dropped, so the cluster now accepts any certificate signed by its "
+            "CA, and a removed host can log in as root. Users' certificates will have to be registered again. To "
+            "reject unregistered certificates"
         )
         found.append((what, "coord cert require"))
     return found

@@ -225,7 +225,11 @@ def _of_alarm(name: str, alarm: AlarmType) -> Finding:
     if alarm is AlarmType.CORRUPT:
         remedy = "find out which members have the correct data, replace the others, then run 'coord alarm disarm'"
         return Finding(name, "has the alarm CORRUPT", remedy)
-    return Finding(name, f"has the alarm {alarm.name}", "free space outside its data directory, or raise its quota")
+    return Finding(
+        name,
+        f"has the alarm {alarm.name}",
+        "free disk space outside its data directory, or raise its --quota-backend-bytes",
+    )
 
 
 def _differing(
