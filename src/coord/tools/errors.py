@@ -62,6 +62,9 @@ def bad_arguments(text: str, hint: str = "") -> CommandError:
     return CommandError(text, status=EXIT_ARGUMENTS, hint=hint)
 
 
+LOGIN_FROM_ENVIRONMENT: Final = " or COORD_USER, or set COORD_PROFILE to a profile file"
+"""Ends the hint for `Kind.NO_LOGIN`. A mirror removes it for a cluster whose flags have a prefix, because these
+variables do not apply to that cluster."""
 _HINTS: Final[Mapping[Kind, str]] = {
     Kind.FUTURE_REVISION: ("the store has not reached that revision yet; omit the revision to read the latest data"),
     Kind.LEASE_NOT_FOUND: ("the lease has expired, was revoked, or never existed; 'coord lease list' shows all leases"),
@@ -110,9 +113,7 @@ _HINTS: Final[Mapping[Kind, str]] = {
     Kind.LEARNER_NOT_READY: (
         "make sure that the learner is running, and give it time to catch up; see 'coord endpoint status --cluster'"
     ),
-    Kind.NO_LOGIN: (
-        "authentication is enabled: log in with --user or COORD_USER, or set COORD_PROFILE to a profile file"
-    ),
+    Kind.NO_LOGIN: f"authentication is enabled: log in with --user{LOGIN_FROM_ENVIRONMENT}",
     Kind.WRONG_PASSWORD: (
         "check the user name and password; an administrator can set a new password with 'coord user passwd'"
     ),

@@ -28,7 +28,11 @@ def running(key: bytes, value: bytes | None, amounts: Sequence[int]) -> list[int
             number += amount
             outcomes.append(number)
         else:
-            outcomes.append(ValueError(f"the counter {key!r} would have more than {DIGITS_MAX} digits"))
+            outcomes.append(
+                ValueError(
+                    f"the amount was not added, because the counter {key!r} would have more than {DIGITS_MAX} digits"
+                )
+            )
     return outcomes
 
 

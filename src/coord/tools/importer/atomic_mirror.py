@@ -136,7 +136,10 @@ def batch_errors() -> Iterator[None]:
     except (Unavailable, DeadlineExceeded, ConnectionFailed, SessionLost, ClientExpired, NotFound) as error:
         # `SessionLost`, `ClientExpired` and `NotFound` occur if the target was unreachable for longer than the TTL of
         # the batch's lease.
-        raise BatchFailed(f"the target cluster did not confirm the changes: {error}", is_transient=True) from error
+        raise BatchFailed(
+            f"the target cluster did not confirm the changes, so they may or may not have been applied: {error}",
+            is_transient=True,
+        ) from error
     except FailedPrecondition as error:
         is_transient = error.kind is Kind.IMPORT_INTERRUPTED
         raise MirrorError(f"the target cluster refused the changes: {error.text}", is_transient=is_transient) from error

@@ -139,7 +139,7 @@ class _Reader:
                     self._add(self._item(self.text.value()), _ETCD)
                     count += 1
             elif len(fields) == _FIELDS_MAX:
-                raise self.text.wrong("has too many unknown fields", EXAMPLE)
+                raise self.text.wrong(f"has an object with more than {_FIELDS_MAX} fields", EXAMPLE)
             else:
                 fields.append((name, self.text.value()))
         item = self._item(tuple(fields))
@@ -193,7 +193,8 @@ class _Reader:
             if unknown == "flags" and not _is_set(item[unknown]):
                 continue  # Consul prints zero flags for every key, and ignoring them loses nothing
             if len(self._known) == _FIELDS_MAX:
-                raise text.wrong("has too many unknown fields", EXAMPLE)
+                most = _FIELDS_MAX - len(_FIELDS)
+                raise text.wrong(f"exceeds the limit of {most} different unknown field names per file", EXAMPLE)
             self._known.add(unknown)
             self.warn([f"{text.name}, from line {text.line} on: ignoring the unknown field {unknown[:_SHOWN_MAX]!r}"])
         if _is_set(item.get("lease")):

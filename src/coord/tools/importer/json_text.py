@@ -15,7 +15,7 @@ from coord.tools.errors import EXIT_INPUT, CommandError
 
 HEAD_BYTES: Final = 16
 TEXT_BYTES_MAX: Final = 2 * IMPORT_BYTES_MAX
-EXAMPLE: Final = '{"key":"cfg/color","value":"blue"}'
+EXAMPLE: Final = 'example of a valid line: {"key":"cfg/color","value":"blue"}'
 _CHUNK_BYTES: Final = MIB
 _VALUE_CHARACTERS_MAX: Final = 6 * MAX_REQUEST_BYTES_MAX + MIB
 """The longest JSON value to accept. It has room for the largest request, even if each byte is escaped as six
@@ -159,7 +159,8 @@ class JsonText:
             yield True
             unused = len(self._text) - self._at
             if unused > _VALUE_CHARACTERS_MAX:
-                raise self.wrong("has a record that is larger than any node accepts in one request")
+                most = f"{MAX_REQUEST_BYTES_MAX // MIB} MiB"
+                raise self.wrong(f"has a record that is larger than any node accepts in one request ({most})")
             # An incomplete value is parsed from its start again after each chunk. Grow the chunks with the value, to
             # avoid quadratic time.
             data = self._file.read(max(_CHUNK_BYTES, unused // 8))

@@ -51,7 +51,10 @@ def import_users(
     if known := sorted(users & auth.users.keys()):
         result.notes.append(f"These users already existed in this cluster, and keep their passwords: {named(known)}.")
     if BACKUP in auth.roles.keys() - roles:
-        result.notes.append(f"The imported role {BACKUP} replaces coord's built-in one, and cannot take snapshots.")
+        result.notes.append(
+            f"The imported role {BACKUP} replaces coord's built-in role of that name, and does not permit "
+            "'coord snapshot save'."
+        )
 
 
 def _missing(client: BlockingClient, name: str, permissions: Permissions, *, is_new: bool) -> Permissions:
@@ -71,4 +74,6 @@ def _check_limit(count: int, most: int, what: str) -> None:
     # Check the limit in advance. Once committed, an import cannot fail, and would just leave out whatever exceeds the
     # limit.
     if count > most:
-        raise CommandError(f"the import would leave {count} {what}, but the limit is {most}", hint="delete some first")
+        raise CommandError(
+            f"after the import there would be {count} {what}, but the limit is {most}", hint="delete some first"
+        )

@@ -175,7 +175,10 @@ class Pod(Platform):
             newest = self._newest_backup()
             why = self._state_of_restore(has_backups=newest is not None)
         except OSError as error:
-            return f"{self.config.name} cannot check whether {self._backups} has backups: {error.strerror}"
+            return (
+                f"{self.config.name} will not create an empty cluster, because it cannot check whether {self._backups} "
+                f"has backups: {error.strerror}"
+            )
         return why or ("" if newest is None else self._how_to_restore(newest))
 
     def _newest_backup(self) -> Path | None:

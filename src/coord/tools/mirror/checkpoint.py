@@ -70,7 +70,8 @@ class Checkpoint:
             return cls(int(fields["source"], 16), prefix, fields["owner"], revision, part, at_s, batch, began_at)
         except (ValueError, KeyError, TypeError):
             raise ValueError(
-                f"a key below '{CHECKPOINTS.decode()}' is not a mirror's checkpoint: {value[:100]!r}"
+                f"a key below '{CHECKPOINTS.decode()}', where mirrors record their progress, has a value that is not "
+                f"a mirror's checkpoint: {value[:100]!r}"
             ) from None
 
 

@@ -123,7 +123,10 @@ class Mirror:
     def _read_checkpoint(self) -> None:
         found = self.target.get(self.mapping.checkpoint_key)
         if found is None or (checkpoint := Checkpoint.from_value(found[0])).owner != self.owner:
-            raise CommandError("another mirror has taken over these keys, so this mirror has stopped")
+            raise CommandError(
+                "another mirror has taken over these keys, or the key that records this mirror's progress was deleted "
+                "from the target, so this mirror has stopped"
+            )
         self.checkpoint = checkpoint
         self._checkpoint_revision = found[1]
 
@@ -155,8 +158,8 @@ class Mirror:
             return revision
         hint = (
             "the target may have the only copy of keys that the source has lost, so first save a backup of the target. "
-            "If the source is right, run with --replace, which overwrites the target's keys with those of the source "
-            "and deletes all others"
+            "If the source is right, run with --replace, which overwrites the target's keys under the mirrored prefix "
+            "with those of the source, and deletes the other keys under that prefix"
         )
         raise CommandError(f"the source {why}", hint=hint)
 

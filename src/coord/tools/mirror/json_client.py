@@ -26,7 +26,7 @@ from coord.client.connection.profile_file import ProfileFile
 from coord.client.core.retry import TRANSIENT_LIMITS
 from coord.errors import ApiError, Code, Compacted, Kind, ResourceExhausted, kind_of
 from coord.limits import MIB
-from coord.tools.errors import CommandError, describe_error
+from coord.tools.errors import LOGIN_FROM_ENVIRONMENT, CommandError, describe_error
 from coord.tools.mirror.changes import Pair
 from coord.transport.tls.context import Tls
 from coord.transport.tls.socket import explain as tls_reason
@@ -324,7 +324,7 @@ class Cluster:
     def _refusal(self, error: ApiError) -> MirrorError:
         reason, hint = describe_error(error)
         if self.flag_prefix:
-            hint = hint.partition(" or COORD_USER")[0].replace("--user", f"--{self.flag_prefix}user")
+            hint = hint.removesuffix(LOGIN_FROM_ENVIRONMENT).replace("--user", f"--{self.flag_prefix}user")
         return MirrorError(
             f"the {self.role} refused the request: {reason}", hint, is_transient=error.kind in TRANSIENT_LIMITS
         )
@@ -465,7 +465,9 @@ class Stream:
         """Yield the chunks of a snapshot. Raises `MirrorError` if it breaks off."""
         while not isinstance(message := self._messages.get(), EOFError):
             if isinstance(message, Exception):
-                raise self._failure("did not send the snapshot that its users are read from", message) from message
+                raise self._failure(
+                    "did not send a complete etcd snapshot, which is needed to import its users", message
+                ) from message
             yield b64decode(message["result"].get("blob", ""))
 
     def close(self) -> None:

@@ -130,7 +130,7 @@ class Template:
     def __init__(self, path: Path, report: Callable[[str], None]) -> None:
         self._path = path
         self._report = report
-        self._addresses = Status(report, "no service instance is omitted for an unsafe address any more")
+        self._addresses = Status(report, "service instances are no longer omitted: none has an unsafe address now")
         self._template = _load(path)
         self.reloaded = trio.Event()
         """Set when the template file has been reloaded, and then replaced with a fresh event."""
@@ -178,7 +178,8 @@ class Template:
             lines = [line for frame, line in walk_tb(error.__traceback__) if frame.f_code.co_filename == "<template>"]
             place = f"{self._path}:{lines[-1]}" if lines else self._path
             raise CommandError(f"{place}: {str(error) or type(error).__name__}") from error
-        self._addresses.set(f"omitting instances with unsafe addresses: {left_out}" if left_out else "")
+        omitted = "omitting service instances whose addresses have characters that are unsafe in a configuration file"
+        self._addresses.set(f"{omitted}: {left_out}" if left_out else "")
         return bytes(output)
 
 

@@ -104,7 +104,10 @@ class Leaving(Host):
         if outcome is Outcome.LAST:
             self.say(f"{name} is the last member, so the cluster ceases to exist when it leaves")
         elif outcome is Outcome.COPY:
-            self.say(f"This host is a clone of {name}, which runs on another host and remains a member")
+            self.say(
+                f"This host is a clone of {name}, so only this host is cleaned up. The real {name} runs on another "
+                "host, and remains a member"
+            )
         elif outcome is Outcome.NOT_JOINED:
             self.say(
                 f"{name} never finished joining. If it was added as a learner, the cluster removes it when its join "

@@ -29,9 +29,9 @@ from coord.tools.wait import Wait
 QUORUM_WAIT_S: Final = 10.0
 """How long to wait for a quorum before assuming that the other hosts are down, or have not been renumbered yet."""
 _WITHOUT_KEY: Final = (
-    "this host has no registered key, so changing its address needs a quorum of the other members at their known "
-    "addresses: renumber one host at a time. If most hosts have already moved permanently, stop all nodes, and run "
-    "'coord recover' only on the one with the newest data"
+    "the key of this host's certificate is not registered with the cluster, so changing its address needs a quorum of "
+    "the other members at their known addresses: renumber one host at a time. If most hosts have already moved "
+    "permanently, stop all nodes, and run 'coord recover' only on the one with the newest data"
 )
 
 

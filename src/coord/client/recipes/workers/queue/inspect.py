@@ -86,7 +86,7 @@ def put_back(state: QueueState, prefix: bytes, ids: Iterable[Key] | None) -> Ste
     moved = 0
     if ids is not None:
         if isinstance(ids, str | bytes):
-            raise TypeError(f"the item ids must be a list, not a single string, such as [{ids!r:.40}]")
+            raise TypeError(f"the item ids must be a list, not a single string: write [{ids!r:.40}]")
         for item_id in list(map(_checked_id, ids)):
             for kv in (yield from ask_once(requests.range_(aside + item_id, {}, 0))).kvs:
                 moved += is_item(kv, aside) and (yield from _move_back(state, prefix, kv))
@@ -104,8 +104,8 @@ def put_back(state: QueueState, prefix: bytes, ids: Iterable[Key] | None) -> Ste
                 if error.kind != Kind.REQUEST_TOO_LARGE:
                     raise
                 WAIT_LOG.warning(
-                    "the set-aside item %r is too large to be put back into the queue: read it from that key with get "
-                    "instead",
+                    "the set-aside item %r is too large to be put back into the queue, so it is kept under that key: "
+                    "read it with client.get() or 'coord get'",
                     kv.key,
                 )
     return moved

@@ -23,7 +23,7 @@ def require_plain(work: object) -> None:
     """Raise `TypeError` unless `work` is a plain callable, and not a coroutine function or a generator function."""
     code = _code_of(work)
     if not callable(work) or inspect.iscoroutinefunction(work) or (code and code.co_flags & (_YIELDS | _AWAITABLE)):
-        raise TypeError(f"{TAKES_PLAIN}, not {work!r:.60}")
+        raise TypeError(f"{TAKES_PLAIN}, not an async function or a generator, but got {work!r:.60}")
 
 
 def require_async(work: object) -> None:
