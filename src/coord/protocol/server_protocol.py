@@ -276,8 +276,8 @@ def _check_uint(name: str, value: Any) -> None:
 
 def _refuse_length(what: str, known: int, length: int) -> None:
     if length > known:
-        raise Unimplemented(f"coord: {what} has more than the {known} items that this release supports")
-    raise InvalidArgument(f"coord: {what} must have {known} items, not {length}")
+        raise Unimplemented(f"coord: {what} has more than the {known} array items that this release supports")
+    raise InvalidArgument(f"coord: {what} must be an array of {known} items, not {length}")
 
 
 # ---- what a node sends

@@ -77,4 +77,8 @@ async def _set_password(hashed: str, node: NodePort, metrics: Metrics) -> str:
     with trio.move_on_after(_TIMEOUT_S):
         await is_done.wait()
     requester.end()
-    return refusals.get(Op.USER_PASSWORD, "the cluster did not respond to the password change")
+    return refusals.get(
+        Op.USER_PASSWORD,
+        "the cluster did not respond to the password change in time; the change may still take effect, and this node "
+        "keeps trying, so there is no need to repeat the command",
+    )

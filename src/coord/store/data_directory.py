@@ -157,8 +157,8 @@ class DataDirectory:
             return
         if self.identity.join_mode is not JoinMode.UNDECIDED:
             raise ValueError(
-                f"the join mode of member {self.identity.member:x} is already {self.identity.join_mode.name}, and "
-                f"cannot change to {join_mode.name}"
+                f"internal error: the join mode of member {self.identity.member:x} is already "
+                f"{self.identity.join_mode.name}, and cannot change to {join_mode.name}; please report this bug"
             )
         self._change(join_mode=join_mode)
 

@@ -47,7 +47,7 @@ def copy_gradually(copy: Callable[[int], None], file: File, is_wanted: Callable[
     except RuntimeError as error:
         os.close(source)
         os.close(target)
-        raise DiskFullError(f"store snapshot: {error}; raise the limit on threads") from error
+        raise DiskFullError(f"store snapshot: {error}; raise the limit on threads (TasksMax=, ulimit -u)") from error
     try:
         offset = 0
         while chunks := _read(source):

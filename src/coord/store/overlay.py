@@ -206,7 +206,7 @@ class Overlay:
         """Drop `segments`, which must be the oldest in the queue, after they have been committed to disk."""
         count = len(segments)
         if any(ours is not theirs for ours, theirs in zip(self.closed, segments, strict=False)):
-            raise ValueError("cannot drop these flushed segments from memory, because they are not the oldest ones")
+            raise ValueError("internal error: the store's changes were flushed out of order; please report this bug")
         del self.closed[:count]
         self._closed_bytes = sum(segment.size_bytes for segment in self.closed)
 

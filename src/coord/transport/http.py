@@ -320,7 +320,9 @@ class Router:
         over HTTP/1.1.
         """
         if not self.accepts_http2:
-            raise RefusedError(505, "this port currently accepts only HTTP/1.1")
+            raise RefusedError(
+                505, "this port currently accepts only HTTP/1.1, because the node is not serving clients"
+            )
         has_pages = False
         try:
             await self._check_key(sock)

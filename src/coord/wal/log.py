@@ -171,8 +171,8 @@ class Wal:
         """
         if hard_state.term < self._hard_state.term:
             raise ValueError(
-                f"cannot write term {hard_state.term} to the log, because it already has the higher term "
-                f"{self._hard_state.term}"
+                f"internal error: cannot write term {hard_state.term} to the log, because it already has the higher "
+                f"term {self._hard_state.term}; please report this bug"
             )
         job = WriteJob(self._files)
         for group, mark, size in self._groups(entries, snapshot):
@@ -204,7 +204,10 @@ class Wal:
                 last = last + 1
                 size = grown
             if size > bytes_max or (last == first and snapshot is None):
-                raise ValueError(f"a log record is larger than the maximum batch size of {bytes_max} bytes")
+                raise ValueError(
+                    f"internal error: a log record is larger than the maximum batch size of {bytes_max} bytes; "
+                    "please report this bug"
+                )
             yield entries[first:last], snapshot, size
             first = last
             snapshot = None

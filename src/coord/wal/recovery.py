@@ -99,8 +99,8 @@ def recover(
     """
     if segment_bytes % WAL_BLOCK_BYTES or segment_bytes < 2 * WAL_BLOCK_BYTES:
         raise ValueError(
-            f"the log segment size must be a multiple of {WAL_BLOCK_BYTES} bytes and at least two such blocks, but is "
-            f"{segment_bytes} bytes"
+            f"internal error: the log segment size must be a multiple of {WAL_BLOCK_BYTES} bytes and at least two "
+            f"such blocks, but is {segment_bytes} bytes; please report this bug"
         )
     disk.make_directory(directory)
     disk.sync_directory(directory.parent)

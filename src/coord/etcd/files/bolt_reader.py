@@ -118,7 +118,7 @@ class Bolt:
                     pass
             raise DamageError(
                 f"{self.name} is damaged: its SHA-256 at byte {end} does not match the {end} bytes before it. The "
-                "file's structure is intact, so a stored value has been altered; take the snapshot again"
+                "file's structure is intact, but a stored value may have been altered; take the snapshot again"
             )
 
     def short_hash(self) -> int:

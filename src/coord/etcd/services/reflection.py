@@ -32,7 +32,7 @@ def _answer(request: list[Any], files: Mapping[str, File]) -> list[Any]:
     if extended is not None and any(extended in file.symbols for file in files.values()):
         return [None, [extended, []], None, None]
     sought = next((one for one in (name, symbol, extended) if one is not None), "this extension")
-    return [None, None, None, [NOT_FOUND, f"{sought} is not served here"]]
+    return [None, None, None, [NOT_FOUND, f"{sought} is not known to this server's gRPC reflection service"]]
 
 
 class Reflection(StreamHandler):

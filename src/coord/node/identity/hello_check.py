@@ -413,8 +413,8 @@ def _check_sender(hello: Hello, local: LocalView, responder: Responder | None) -
         # refused. Only committed entries are checked, because uncommitted ones may legitimately be truncated.
         return Refusal(
             RefusalCode.LOST_ENTRIES,
-            f"the log of member {member:x} ends at index {hello.last_index}, which is below an entry that it "
-            "acknowledged or in an earlier term: its disk was rolled back to an older copy; "
+            f"the log of member {member:x} ends at index {hello.last_index}, and is missing an entry that the "
+            "member has acknowledged: its disk was rolled back to an older copy; "
             f"{_rejoin_remedy(member, hello.evidence)}",
         )
     return None

@@ -162,7 +162,7 @@ class Readiness(Part):
         confirmed = self._lag.confirmed_index
         has_entries = progress.committed > progress.applied
         cause = self.disk.problem() or (
-            "it is applying entries too slowly" if has_entries else "it waits for the leader's data"
+            "it is applying entries too slowly" if has_entries else "it is waiting for the leader to send the rest"
         )
         return errors.not_current(
             f"{self.name} has applied only {progress.applied} of {confirmed} log entries: {cause}"

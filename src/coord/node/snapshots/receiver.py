@@ -217,7 +217,7 @@ class SnapshotReceiver(Part):
                 frame = decode_snapshot_frame(data)
                 if not isinstance(frame, SnapshotChunk) or frame.offset != offset or not frame.data:
                     raise ProtocolViolation(
-                        f"the snapshot's next chunk must begin at {offset}, but a different frame arrived"
+                        f"the snapshot's next chunk must begin at byte {offset}, but a different frame arrived"
                     )
                 if offset + len(frame.data) > head.size_bytes:
                     raise ProtocolViolation(

@@ -188,7 +188,9 @@ def check_call(arguments: list[Any]) -> None:
     """
     try:
         if count_items(encode(arguments)) > CBOR_ITEMS_MAX - _ITEMS_AROUND_CALL:
-            raise DecodeError("it contains too many items")
+            raise DecodeError(
+                f"it contains too many items: the limit is {CBOR_ITEMS_MAX - _ITEMS_AROUND_CALL} CBOR values"
+            )
     except DecodeError as error:
         raise InvalidArgument(f"coord: this request cannot be forwarded to the leader: {error}") from None
 

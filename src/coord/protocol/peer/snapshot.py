@@ -73,7 +73,7 @@ def encode_snapshot_frame(frame: SnapshotFrame) -> bytes:
     for kind, (make, fields) in _FRAMES.items():
         if type(frame) is make:
             return encode([int(kind), *[getattr(frame, field.name) for field in fields[1:]]])
-    raise TypeError(f"{frame!r} is not a frame of a snapshot transfer")
+    raise TypeError(f"internal error: cannot encode {frame!r} for a snapshot transfer; please report this bug")
 
 
 def decode_snapshot_frame(data: bytes) -> SnapshotFrame:

@@ -101,7 +101,9 @@ class Files:
 
     async def _wait(self, fd: int, event: int) -> None:
         if (fd, event) in self._waiting:
-            raise BusyError("another task is already waiting on this file descriptor")
+            raise BusyError(
+                "internal error: another task is already waiting on this file descriptor; please report this bug"
+            )
         task = self._scheduler.current
 
         def abort(_: object) -> object:

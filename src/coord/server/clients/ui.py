@@ -116,5 +116,7 @@ class ReadOnlyConnection(Connection):
     def _deny(self, ids: list[int]) -> None:
         # If a denied request reuses the id of a pending one, answer with id 0. Otherwise the client would take the
         # refusal for the response to the pending request.
-        error = PermissionDenied("coord: this node's web UI is read-only: see --ui")
+        error = PermissionDenied(
+            "coord: this node's web UI is read-only: to allow changes, start the node with --ui on"
+        )
         self.refuse([0 if request_id in self.open else request_id for request_id in ids], error)

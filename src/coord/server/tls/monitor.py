@@ -26,7 +26,7 @@ _CRL_WARN_DAYS: Final = (1,)
 POLL_S: Final = 5.0
 """How often the certificate files are checked for changes. Certificates are renewed days before they expire, so a few
 seconds of delay do not matter."""
-REVOKED: Final = "certificates were revoked: connect again"
+REVOKED: Final = "certificates were revoked or a trusted CA was removed: connect again to have the certificate checked"
 _INVALID: Final = "is not currently valid: run 'coord cert show' to see why"
 _DAY_S: Final = 86_400.0
 _EXPIRY_CHECK_S: Final = 600.0

@@ -106,8 +106,8 @@ class Policy:
         """
         if contents.requires_keys and self.requires_keys is False:
             yield (
-                "Warning: the backup's cluster accepted only registered certificates. These settings are not from "
-                "'coord init', so the new cluster accepts any certificate that its CA has signed."
+                "Warning: the backup's cluster accepted only registered certificates. The restored node's certificates "
+                "are not from 'coord init', so the new cluster accepts any certificate that its CA has signed."
             )
         if config.host_files is not None and not contents.requires_keys:
             yield (

@@ -191,7 +191,7 @@ def _packed(items: Sequence[bytes]) -> Sequence[bytes]:
 def _unpack_lengths(lengths: bytes, data: bytes) -> tuple[int, ...]:
     sizes: tuple[int, ...] = struct_unpack(f">{len(lengths) // 4}I", lengths)
     if sum(sizes) != len(data):
-        raise ValueError("the lengths recorded in a chunk do not match its data")
+        raise ValueError("a chunk was written incorrectly, because the lengths recorded in it do not match its data")
     return sizes
 
 
@@ -219,7 +219,8 @@ def scan_snapshot(read: Read, name: str, consumer: PairConsumer | None = None, p
         return _scan(read, name, consumer, pause)
     except (DecodeError, ValueError, TypeError, IndexError, AttributeError, StructError, NotCbor) as error:
         raise DamageError(
-            f"{name} is not a complete snapshot: {error}; copy the file again, or take a new snapshot"
+            f"{name} is not a complete snapshot: {error}; take a new snapshot, or copy the file again if the "
+            "original is intact"
         ) from error
 
 

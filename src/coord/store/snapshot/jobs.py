@@ -32,7 +32,7 @@ class SnapshotJob:
     def head(self) -> SnapshotHead:
         """The metadata of the written snapshot file. Raises `RuntimeError` before `run` has returned."""
         if self._head is None:
-            raise RuntimeError("the snapshot has not been written yet")
+            raise RuntimeError("internal error: a snapshot was used before it was written; please report this bug")
         return self._head
 
     @property

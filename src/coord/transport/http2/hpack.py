@@ -84,7 +84,8 @@ class HeaderTable:
                 size, at = _long_integer(block, at, 0x1F) if byte & 0x1F == 0x1F else (byte & 0x1F, at)
                 if fields or size > HEADER_TABLE_BYTES:
                     raise ValueError(
-                        "a dynamic table size update is not at the start of the block, or exceeds the allowed size"
+                        "a dynamic table size update is not at the start of the block, or exceeds the allowed size of "
+                        f"{HEADER_TABLE_BYTES} bytes"
                     )
                 self._bytes_max = size
                 self._evict()
