@@ -157,7 +157,8 @@ _warn("node.past.needed",
       "members may now vote again, but only for the candidate with the longest log.",
       members=IDS)
 _warn("node.past.unwritten",
-      "The disk is full, so the member could not save what it knows about the other members' Raft logs.",
+      "The disk is full, so the member could not save its record of the other members' Raft logs, which is used to "
+      "detect disk rollbacks. The node keeps running, and will retry. Free some disk space.",
       error=TEXT)
 _warn("node.membership.ended",
       "This member was removed from the cluster. The node exits, and its data directory cannot be used again.",
@@ -396,7 +397,8 @@ _warn("peer.process.gone", "A member's process has died: its connection broke, a
       member=ID, name=TEXT, error=TEXT)
 _error("peer.link.refused", "A member refused this node's connection. `reason` says what to do.",
        member=ID, name=TEXT, code=TEXT, reason=TEXT)
-_warn("peer.hello.refused", "This node refused a connection at its peer port.",
+_warn("peer.hello.refused",
+      "This node refused a connection at its peer port during the handshake between members. `reason` says why.",
       peer=TEXT, member=ID, name=TEXT, code=TEXT, reason=TEXT)
 _info("peer.member.moved",
       "A member no longer responds at its known address, but has proved its identity with its registered key at a new "
@@ -426,7 +428,9 @@ _warn("peer.addresses.unsaved",
       "The node cannot save the members' IP addresses in its data directory, so after a restart it will depend on DNS "
       "to find them.",
       reason=TEXT)
-_warn("peer.listener.paused", "The node is temporarily unable to accept connections from other members.",
+_warn("peer.listener.paused",
+      "The node could not accept a connection from another member, because it ran out of file descriptors or memory. "
+      "It tries again after `ms`.",
       url=TEXT, error=TEXT, ms=FLOAT)
 _warn("peer.connection.refused", "This node refused an HTTP request or connection at its peer port.",
       peer=TEXT, status=INT, reason=TEXT)
@@ -488,14 +492,18 @@ _warn("compaction.history.filled",
       "The history was compacted early, and keys written by these `users` make up `percent` of the most recently "
       "stored bytes. Limit those users with `coord user limit NAME --write-bytes`.",
       users=TEXTS, percent=INT)
-_warn("alarm.state.raised", "The leader raised an alarm: the cluster refuses some writes.",
+_warn("alarm.state.raised",
+      "The leader raised an alarm for `member`. While it is active, the cluster refuses writes that need space "
+      "(NOSPACE), or changes to the data (CORRUPT). `reason` gives the cause.",
       alarm=TEXT, member=ID, reason=TEXT)
 _warn("alarm.disk.full",
       "A member's disk is full. The cluster continues without that member, as long as the members that have space "
       "form a quorum.",
       member=ID)
 _info("alarm.disk.cleared", "The disk of a member has space again.", member=ID)
-_info("alarm.state.cleared", "The leader cleared an alarm.", alarm=TEXT, member=ID, reason=TEXT)
+_info("alarm.state.cleared",
+      "The leader cleared a member's NOSPACE alarm. Writes are accepted again once no alarm is left.",
+      alarm=TEXT, member=ID, reason=TEXT)
 _info("alarm.space.applied",
       "The leader or a client changed the NOSPACE alarms. They are now active for these `members`.",
       members=IDS)
@@ -517,13 +525,20 @@ _error("state.check.failed",
        index=INT, members=IDS, silent=IDS, hashes=TEXTS)
 
 # Snapshots and scheduled backups.
-_info("snapshot.state.installed", "A snapshot replaced the data of this member.",
+_info("snapshot.state.installed",
+      "This member has caught up by replacing its data with a Raft snapshot from the leader.",
       index=INT, log_term=INT, revision=INT, ms=FLOAT)
-_info("snapshot.state.outdated", "A snapshot arrived, but this member no longer needs it.", index=INT, applied=INT)
+_info("snapshot.state.outdated",
+      "A Raft snapshot arrived from the leader, but this member has already applied those entries, and does not need "
+      "it.",
+      index=INT, applied=INT)
 _info("snapshot.file.started", "The member writes a snapshot of its data to a file, for a lagging member or a backup.")
 _info("snapshot.file.finished", "The snapshot file is complete. It contains the data as of the log entry `index`.",
       index=INT, log_term=INT, bytes=INT, ms=FLOAT)
-_warn("snapshot.file.failed", "The member could not write the snapshot.", error=TEXT)
+_warn("snapshot.file.failed",
+      "The member could not write a snapshot of its key-value store, so the backup or the transfer to a lagging "
+      "member that needed it has failed. The node keeps running. `error` gives the cause, such as a full disk.",
+      error=TEXT)
 _info("snapshot.transfer.started",
       "This member is sending a snapshot to a member that needs entries that are no longer in the Raft log.",
       member=ID, index=INT, bytes=INT)
@@ -534,8 +549,13 @@ _warn("snapshot.transfer.failed", "Sending a snapshot to another member failed. 
 _info("snapshot.receipt.started", "This member receives a snapshot from the leader.", member=ID, index=INT, bytes=INT)
 _info("snapshot.receipt.finished", "The snapshot was received completely, and its checksums are valid.",
       member=ID, index=INT, bytes=INT, ms=FLOAT)
-_warn("snapshot.receipt.refused", "This member refused a snapshot.", member=ID, index=INT, reason=TEXT)
-_warn("snapshot.receipt.failed", "This member could not receive or install a snapshot.",
+_warn("snapshot.receipt.refused",
+      "This member refused a Raft snapshot that was sent to help it catch up. Its own data is unchanged. `reason` "
+      "says why.",
+      member=ID, index=INT, reason=TEXT)
+_warn("snapshot.receipt.failed",
+      "This member could not receive or install a Raft snapshot from the leader, so it has not caught up yet. `error` "
+      "gives the cause.",
       member=ID, index=INT, error=TEXT)
 _info("backup.file.started", "The member begins a scheduled backup.", directory=TEXT)
 _info("backup.file.finished",
@@ -543,7 +563,10 @@ _info("backup.file.finished",
       "revision.",
       file=TEXT, revision=INT, bytes=INT, ms=FLOAT)
 _warn("backup.file.failed", "The member could not make a backup. It tries again within ten minutes.", error=TEXT)
-_warn("backup.file.kept", "The new backup succeeded, but old backups could not be deleted.", error=TEXT)
+_warn("backup.file.kept",
+      "The new backup succeeded, but old backups could not be deleted, so they keep using disk space. The member "
+      "tries again after its next backup.",
+      error=TEXT)
 _info("backup.file.pruned", "Deleting old backups works again after an earlier failure.")
 _warn("backup.schedule.late",
       "A scheduled backup is late. `seconds` is the age of the last backup, or -1 if there is none.",
@@ -593,7 +616,9 @@ _warn("watch.client.lagging",
       client=TEXT, user=TEXT, peer=TEXT, watches=INT, revision=INT)
 _warn("watch.stream.canceled", "A watch was canceled, because the revisions that it needed next have been compacted.",
       limited=True, watch=INT, compact_revision=INT)
-_info("watch.stream.ended", "The node canceled all its watches, because it cannot serve them at the moment.",
+_info("watch.stream.ended",
+      "The node canceled all its watches, because it cannot serve them at the moment. Their clients can resume them "
+      "on another member.",
       watches=INT, reason=TEXT)
 
 # Clients, authentication and TLS.
@@ -646,8 +671,9 @@ _info("client.session.lost",
       client=TEXT, user=TEXT, peer=TEXT, lease=ID, cause=TEXT, reason=TEXT, ago_ms=FLOAT, ttl_s=INT, names=TEXTS,
       locks=TEXTS, services=TEXTS)
 _info("client.revision.reported",
-      "A client reports that the cluster's revision went backwards, from `seen` to `found`. That happens if the disks "
-      "of all members are rolled back to snapshots. The node has not verified the report, and takes no action.",
+      "A client reports that the cluster's revision went backwards, from `seen` to `found`. That happens if all "
+      "members are rolled back to disk or VM snapshots, which loses the later writes. The node has not verified the "
+      "report, and takes no action.",
       client=TEXT, user=TEXT, peer=TEXT, seen=INT, found=INT)
 _info("client.history.compacted", "A client of this member has compacted the history up to this revision.",
       client=TEXT, user=TEXT, peer=TEXT, revision=INT)
@@ -695,7 +721,9 @@ _info("client.order.ended",
       "failure. A backup is done when the client has received all of it.",
       client=TEXT, user=TEXT, peer=TEXT, operation=TEXT, asked=TEXTS, outcome=TEXT)
 _info("client.listener.opened", "The node listens for clients.", url=TEXT)
-_warn("client.listener.paused", "The node is temporarily unable to accept client connections.",
+_warn("client.listener.paused",
+      "The node could not accept a client connection, because it ran out of file descriptors or memory. It tries "
+      "again after `ms`.",
       url=TEXT, error=TEXT, ms=FLOAT)
 _debug("client.connection.opened", "A client connected.", peer=TEXT, connections=INT)
 _debug("client.connection.closed", "A client disconnected.", peer=TEXT, connections=INT, reason=TEXT)
@@ -718,7 +746,9 @@ _warn("client.request.slow",
       "`bytes`, and the line describes the first. For a read, `bytes` is the size of the response.",
       client=TEXT, user=TEXT, peer=TEXT, operation=TEXT, prefix=KEY, outcome=TEXT, requests=INT, bytes=INT, ms=FLOAT,
       queue_ms=FLOAT, sync_ms=FLOAT, quorum_ms=FLOAT, apply_ms=FLOAT, send_ms=FLOAT)
-_warn("client.message.refused", "This node refused a client's message.", limited=True, peer=TEXT, error=TEXT)
+_warn("client.message.refused",
+      "A client sent an invalid request, and this node answered it with the `error`.",
+      limited=True, peer=TEXT, error=TEXT)
 _warn("client.write.postponed",
       "The node cannot write its log output, so it refuses writes because of `--audit-strict`. Free space on the disk "
       "that holds the log, or fix the program that reads the log.",
@@ -861,15 +891,21 @@ def check_event(name: str, fields: dict[str, Any]) -> EventSpec:
     """
     spec = CATALOGUE.get(name)
     if spec is None:
-        raise MalformedEventError(f"{name} is not in the catalogue of coord.observe.events")
+        raise MalformedEventError(
+            f"internal error: the log event {name} is not in the catalogue of coord.observe.events"
+        )
     given = fields.keys() - {"term", "role"}
     if given != spec.fields.keys():
         odd = ", ".join(sorted(given ^ spec.fields.keys()))
-        raise MalformedEventError(f"{name} has the fields {', '.join(spec.fields)}; missing or unknown: {odd}")
+        raise MalformedEventError(
+            f"internal error: the log event {name} has the fields {', '.join(spec.fields)}; missing or unknown: {odd}"
+        )
     for field, kind in spec.fields.items():
         value = fields[field]
         if value is None:
             continue
         if not isinstance(value, _TYPES[kind]) or (kind is not Kind.BOOL and isinstance(value, bool)):
-            raise MalformedEventError(f"{name}: {field} must be of type '{kind.value}', but is {value!r}")
+            raise MalformedEventError(
+                f"internal error: in the log event {name}, {field} must be of type '{kind.value}', but is {value!r}"
+            )
     return spec

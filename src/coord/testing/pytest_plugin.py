@@ -110,7 +110,7 @@ _DEVELOPER: Final = pytest.StashKey[_DevelopersCluster]()
 def pytest_addoption(parser: pytest.Parser) -> None:
     """Add `--coord-seed`."""
     group = parser.getgroup("coord", "simulated coord clusters")
-    group.addoption("--coord-seed", type=int, help="use this seed in all tests with coord_cluster")
+    group.addoption("--coord-seed", type=int, help="random seed for all tests that use coord_cluster")
 
 
 def pytest_configure(config: pytest.Config) -> None:

@@ -375,7 +375,7 @@ class Explainer:
         if len(clusters) > 1:
             yield f"The logs come from {len(clusters)} clusters, which are analyzed separately: {listed(clusters)}."
         if self._has_more_nodes:
-            yield f"Only the log lines of {_NODES_MAX} nodes were read. Pass fewer logs."
+            yield f"The logs come from more than {_NODES_MAX} nodes, and the rest were ignored. Pass fewer logs."
         if self._may_miss_lock:
             about = self._question.about if self._question else "lock"
             yield (
@@ -384,7 +384,10 @@ class Explainer:
             )
         if self._dropped_until_s:
             until = show_second(max(self._dropped_until_s.values()))
-            yield f"There were too many events, so some before {until} were left out. Use --until to see them."
+            yield (
+                f"There were more than {EVENTS_MAX:,} events, so some before {until} were left out. Use --until to "
+                "see them."
+            )
 
     def incidents(self) -> list[Incident]:
         """Return the incidents, oldest first. More lines may be fed afterwards."""

@@ -27,7 +27,7 @@ _RESTORE_ACCESS: Final = "Restore that program's access, or stop the program."
 _ADVICE: Final[dict[str, str]] = {
     Why.UNKNOWN: "The holder's own log may show more. A longer TTL lets a lease survive short interruptions.",
     Why.REFUSED: _RESTORE_ACCESS,
-    Why.RESTORE: "Check that the program has a new session.",
+    Why.RESTORE: "Check that the program has opened a new session (lease) since the restore or recovery.",
     Why.OUTAGE: "Fix the cause of that outage. A longer TTL lets a lease survive short outages.",
 }
 _ADVICE_BY_REPORT: Final = {
@@ -80,7 +80,7 @@ def advice_of(facts: Facts) -> str:
         advice = _ADVICE.get(cause.why) or _ADVICE_BY_REPORT.get(cause.detail, "")
         return f"If the refused client was this holder, restore its access. {advice}" if cause.refused_by else advice
     if any(one.locks for one in lost):
-        return "Check whether the work under that lock was finished."
+        return "Check whether the work protected by each lost lock was finished."
     if lost:
         return (
             f"Check whether {'that instance has registered again' if lost[0].services else 'the holder has noticed'}."
@@ -211,14 +211,14 @@ def _details(loss: Loss, holder: str) -> Iterator[str]:
     if loss.report:
         yield f'{_opening(holder)} says: "{loss.report}".'
     if not (loss.was_renewed or loss.locks or loss.services):
-        yield "The leader had never renewed that lease, so the expiry may have been planned."
+        yield "The leader had never received a renewal of that lease, so it may have been meant to expire."
     if loss.last_revision:
         values = "last value is" if loss.key and not loss.other_keys else "last values are"
-        yield f"The {values} at revision {loss.last_revision}."
+        yield f"The {values} in the history at revision {loss.last_revision}."
     if loss.is_doubtful:
         yield "The logs do not show whether what you asked about was among the deleted keys."
     if not loss.at_s:
-        yield "The store has no timestamp for that write."
+        yield "The time of that write is unknown, because the store has no timestamp for it."
 
 
 def _is_match(author: Actor | None, holder: Actor | None) -> bool:

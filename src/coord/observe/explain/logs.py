@@ -225,12 +225,12 @@ class Logs:
         """Yield sentences about what the logs do not cover."""
         members = {*self.voters(inf), *(self.name(member) for member in self._joined_s)}
         if missing := sorted(name for name in members - self.nodes if not self.is_removed(name, inf)):
-            yield f"There is no log of {listed(missing)}."
+            yield f"There is no log of {listed(missing)}, so this report may be incomplete."
         yield from self.coverage.gaps(self.nodes)
         linked_s = {self.other(event): event.at_s for event in self.named("peer.link.opened", "peer.link.accepted")}
         for node in sorted(self.nodes):
             if -inf < (last_s := self.coverage.last_s(node)) < linked_s.get(node, -inf) - _RECOVERY_S:
-                yield f"The log of {node} ends at {show_second(last_s)}, but {node} ran later."
+                yield f"The log of {node} ends at {show_second(last_s)}, but {node} was still running after that."
 
     def named(self, *names: str, since_s: float = -inf, until_s: float = inf) -> list[Event]:
         """Return the events that have one of these names and lie in the given period, in time order."""

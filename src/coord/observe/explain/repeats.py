@@ -85,7 +85,8 @@ def _join_deaths(series: list[Finding]) -> Finding:
         series[0],
         ended_s=ended_s,
         length=(
-            f"That happened {len(series)} times in {span(ended_s - began_s)}. Each time, it was back within {longest}."
+            f"That happened {len(series)} times in {span(ended_s - began_s)}. Each time, the member was back within "
+            f"{longest}."
         ),
         events=[event for one in series for event in one.events],
         costs=[cost for one in series for cost in one.costs],

@@ -253,7 +253,9 @@ class SimEngine:
     def view(self) -> Iterator[SimView]:
         state = self._live().copy()
         if state.spilled:
-            raise DiskFullError("store snapshot: a large entry is half written; take it again")
+            raise DiskFullError(
+                "cannot take a snapshot of the simulated store while a large entry is half written; try again"
+            )
         self._medium.stop_within_compaction(state, "snapshot")
         yield SimView(state)
 
@@ -348,7 +350,7 @@ class SimBackend:
     def switch(self) -> None:
         """Durably replace the current state by the one that was staged from a snapshot."""
         if self.staged is None:
-            raise DiskError("the simulated store has no staged snapshot to switch to")
+            raise DiskError("internal error: the simulated store has no staged snapshot to switch to")
         self.state, self.staged = self.staged, None
         self.unsynced.clear()
 

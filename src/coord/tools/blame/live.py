@@ -47,7 +47,7 @@ def ask_store(
             with connect([url]) as client:
                 return _ask(client, subject, is_root=is_root)
         except Unimplemented:
-            live.why_not = "the nodes that were asked run a release before 0.9"
+            live.why_not = "the nodes that were asked run a coord release before 0.9"
         except (ApiError, ClientError) as error:
             return Live(why_not=describe_error(error)[0])
     return live

@@ -85,7 +85,7 @@ def member_changes(logs: Logs) -> Iterator[Finding]:
                 advice="",
                 events=events,
                 members=alone,
-                lasting="It has not joined yet.",
+                lasting="The new member has not joined the cluster yet.",
                 is_change=True,
             )
 
