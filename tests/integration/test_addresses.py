@@ -102,4 +102,4 @@ def test_without_registered_keys_a_host_moves_with_a_quorum_and_else_says_why_no
     kill -9 $(cat n3.pid)
     coord renumber --address 127.0.1.2 --dir n2 --wait 10s 2>&1 | grep ^Error
     """
-    assert "no registered key, so changing its address needs a quorum" in run(script, tmp_path)
+    assert "is not registered with the cluster, so changing its address needs a quorum" in run(script, tmp_path)

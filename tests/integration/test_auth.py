@@ -315,7 +315,7 @@ def test_auth_check_lists_the_clients_that_authentication_would_refuse(tmp_path:
         status, output = run(node, "auth check")
         assert (status, output.splitlines()[0]) == (
             0,
-            "no client is connected without a user now, but these were within the last hour:",
+            "no client is connected without a user now, but these clients had no user within the last hour:",
         )
         assert re.search(r"old-app from 127\.0\.0\.1 at n1, \d+ s ago", output)
     finally:

@@ -245,7 +245,9 @@ def test_an_odd_name_stops_no_save_and_no_restore(
     monkeypatch.setattr("obstore.list_with_delimiter", refuse)
     status, said = run("snapshot", "restore", save(filled, f"{ROOT}/odd/"), f"--data-dir={tmp_path / 'data'}")
     assert status == 0, said
-    assert said.startswith("Warning: cannot list the other backups in the folder, so the new revision may not")
+    assert said.startswith(
+        "Warning: cannot list the other backups in the folder. The restore continues, but its new revision may not"
+    )
     assert r'the object name "odd/Icon\r" contains' in run("snapshot", "verify", f"{ROOT}/odd/")[1]
 
 

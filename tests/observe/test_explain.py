@@ -312,7 +312,7 @@ def test_a_flood_is_bounded_and_hides_no_other_incident(monkeypatch: pytest.Monk
     disk, reader = explainer.incidents()
     assert (disk.kind, reader.kind) == ("slow_disk", "slow_reader")
     assert len(reader.evidence) <= 40
-    assert "too many events" in explainer.unseen[0]
+    assert "events, so some before" in explainer.unseen[0]
 
 
 def test_a_log_that_begins_with_the_end_of_a_shutdown_shows_no_death() -> None:

@@ -144,7 +144,7 @@ def test_a_crash_loop_is_one_incident():
     (loop,) = crashes(("n3", 100, 103), ("n3", 110, 117), ("n3", 120, 124))
     assert loop.summary == (
         "The process of n3 died without a clean shutdown. That happened 3 times in 24.0 s. "
-        "Each time, it was back within 7.0 s."
+        "Each time, the member was back within 7.0 s."
     )
     assert (loop.node, loop.began_s, loop.ended_s) == ("n3", 1100, 1124)
     assert loop.intervals == ((1100, 1103), (1110, 1117), (1120, 1124))

@@ -162,7 +162,7 @@ def _check_txn_level(arguments: Any, ops_left: int, levels_left: int, version: i
     if type(arguments) is not list or len(arguments) < 3:
         raise InvalidArgument("coord: a txn must be an array [compares, success, failure]")
     if len(arguments) > 3:
-        raise Unimplemented("coord: a txn has more than the 3 items that this release supports")
+        raise Unimplemented("coord: a txn must be the array [compares, success, failure] in this release")
     for part in arguments:
         if type(part) is not list:
             raise InvalidArgument("coord: compares, success and failure of a txn must be arrays")
@@ -191,7 +191,7 @@ def _check_operation(operation: Any, ops_left: int, levels_left: int, version: i
     if len(operation) < 2:
         raise InvalidArgument("coord: an operation must be an array [op, arguments]")
     if len(operation) > 2:
-        raise Unimplemented("coord: an operation in a txn has more than the 2 items that this release supports")
+        raise Unimplemented("coord: an operation in a txn must be the array [op, arguments] in this release")
     if op == _CODE_PUT:
         _check_put(operation[1], version)
     elif op == _CODE_TXN:

@@ -139,7 +139,7 @@ def test_export_import_and_revert_keep_within_the_namespace(host, shop, tmp_path
 
 @pytest.mark.slow
 def test_explain_tells_a_team_how_its_own_lock_was_lost(host, shop, capsys):
-    assert "No incidents of yours" in shop("explain", "--lock=till", "--since=2099-01-01T00:00:00Z")
+    assert "No incidents that affected your user" in shop("explain", "--lock=till", "--since=2099-01-01T00:00:00Z")
     with host.client() as root:
         for name in ("shop/till", "shop/door", "rival/till"):
             lease = root.lease_grant(60).id
@@ -155,7 +155,7 @@ def test_explain_tells_a_team_how_its_own_lock_was_lost(host, shop, capsys):
     assert (incident["kind"], incident["node"], "shop/till" in incident["summary"]) == ("lock_lost", None, True)
     assert abs(parse_time(incident["began"]) - parse_time(incident["evidence"][0]["at"])) < 0.01
     assert incident["intervals"] == [{"began": incident["began"], "ended": incident["began"]}]
-    assert "No incidents of yours" in shop("explain", "--since=2099-01-01T00:00:00Z")
+    assert "No incidents that affected your user" in shop("explain", "--since=2099-01-01T00:00:00Z")
 
     assert host.run("explain", "--namespace=rival/", "--lock=till") == 0
     assert re.findall(r"broke the lock (\S+)", capsys.readouterr().out) == ["rival/till"]

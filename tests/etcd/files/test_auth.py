@@ -100,7 +100,7 @@ def test_an_import_removes_no_permission_and_leaves_none_out() -> None:
     assert imported_writes({(b"a", b""): READ}) == [(Op.ROLE_GRANT, "app", READWRITE, b"a", b"")]
     assert imported_writes({(b"a", b""): WRITE}) == []
     with pytest.raises(
-        CommandError, match=f"the import would leave {PERMISSIONS_MAX + 1} permissions in the role 'app'"
+        CommandError, match=f"after the import there would be {PERMISSIONS_MAX + 1} permissions in the role 'app'"
     ):
         imported_writes({(b"%d" % number, b""): READ for number in range(PERMISSIONS_MAX)})
 

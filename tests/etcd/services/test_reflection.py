@@ -89,5 +89,5 @@ def test_a_file_is_found_by_its_name_and_an_unknown_one_is_an_error(reflect: Ask
     assert descriptor_pb2.FileDescriptorProto.FromString(file).package == "grpc.health.v1"
     for question in ({"file_by_filename": "x.proto"}, {"file_containing_symbol": "x.Y"}, {"extended": "x.Y"}):
         *_, error = reflect(**question)
-        assert error == [5, f"{next(iter(question.values()))} is not served here"]
+        assert error == [5, f"{next(iter(question.values()))} is not known to this server's gRPC reflection service"]
     assert reflect(extended="etcdserverpb.PutRequest")[1] == ["etcdserverpb.PutRequest", []]

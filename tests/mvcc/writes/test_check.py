@@ -100,10 +100,14 @@ REFUSED = [
     (
         3,
         txn([1, [K, V], 1]),
-        ("Unimplemented", "coord: an operation in a txn has more than the 2 items that this release supports"),
+        ("Unimplemented", "coord: an operation in a txn must be the array [op, arguments] in this release"),
     ),
     (3, [[], []], ("InvalidArgument", "coord: a txn must be an array [compares, success, failure]")),
-    (3, [[], [], [], 1], ("Unimplemented", "coord: a txn has more than the 3 items that this release supports")),
+    (
+        3,
+        [[], [], [], 1],
+        ("Unimplemented", "coord: a txn must be the array [compares, success, failure] in this release"),
+    ),
     (3, nested(129), TOO_MANY),
     (3, [[[5, 0, K, 1]], [], []], ("InvalidArgument", "coord: unknown compare target 5")),
     (

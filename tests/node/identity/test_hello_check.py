@@ -161,7 +161,7 @@ REFUSED = [
         {"last_index": 99},
         {},
         RefusalCode.LOST_ENTRIES,
-        "ends at index 99, which is below an entry that it ack",
+        "ends at index 99, and is missing an entry that the member has ack",
         id="lost entries",
     ),
     pytest.param(

@@ -167,7 +167,9 @@ def test_members_that_lack_committed_entries_wait_for_the_one_that_has_them() ->
         ),
         pytest.param(lambda tick: Progress(10 * tick, 0, min(tick, 9), False), "too slowly", id="stuck in an entry"),
         pytest.param(lambda tick: Progress(10 * tick, 1, 0, True), "too slowly", id="a stuck leader"),
-        pytest.param(lambda tick: Progress(0, 0, 0, False), "waits for the leader's data", id="gets nothing"),
+        pytest.param(
+            lambda tick: Progress(0, 0, 0, False), "is waiting for the leader to send the rest", id="gets nothing"
+        ),
     ],
 )
 def test_a_confirmed_round_counts_only_if_it_is_applied_or_worked_on(progress, cause: str) -> None:

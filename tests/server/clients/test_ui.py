@@ -174,7 +174,7 @@ def outcomes(origin: str, messages: list[bytes], **settings: Any) -> tuple[list[
     return serve(visit, **settings)
 
 
-DENIED = "PermissionDenied: coord: this node's web UI is read-only: see --ui"
+DENIED = "PermissionDenied: coord: this node's web UI is read-only: to allow changes, start the node with --ui on"
 
 
 @pytest.mark.parametrize(

@@ -440,7 +440,7 @@ def test_unfinished_and_old_files_are_cleaned_away(tmp_path: Path) -> None:
 
 
 def test_a_job_that_has_not_run_has_no_index(store: Store) -> None:
-    with pytest.raises(RuntimeError, match="has not been written yet"):
+    with pytest.raises(RuntimeError, match="was used before it was written"):
         _ = store.snapshot_job(Path("/data")).index
 
 

@@ -89,7 +89,7 @@ def test_text_is_read_as_other_programs_save_it(data: bytes, monkeypatch: pytest
         (b'{"header":{},"other":[]}', "has no key"),
         (b'{"header":{},1:2}', "is not valid JSON at column 14"),
         (b'{"header"{}}', "is not valid JSON at column 10"),
-        (b'{"header":{}' + b',"a":1' * 100 + b"}", "has too many unknown fields"),
+        (b'{"header":{}' + b',"a":1' * 100 + b"}", "has an object with more than 100 fields"),
         (b'{"header":{},"count":3}', "has a count of keys, but not the keys"),
         (b'{"header":{},"deleted":1,"prev_kvs":[{"key":"YQ=="}]}', "has no key"),
         (b'{"key":"a/b","mod_revision":2}\n{"key":"a/c","mod_revision":2}', "has no value"),

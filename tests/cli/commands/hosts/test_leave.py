@@ -275,7 +275,7 @@ def test_a_copy_that_does_not_reach_its_original_is_known_by_the_cluster(
     world.runs_elsewhere = True
     assert main(["leave", *flags]) == 0
     assert (world.ids, world.files()) == ([1, 2, 3], KEPT)
-    assert "a clone of n1, which runs on another host and remains a member" in capsys.readouterr().err
+    assert "a clone of n1, so only this host is cleaned up. The real n1 runs on another host" in capsys.readouterr().err
 
 
 def test_a_learner_that_has_lost_its_address_is_no_copy(world: World, monkeypatch: pytest.MonkeyPatch) -> None:

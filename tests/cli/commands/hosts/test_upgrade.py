@@ -257,7 +257,7 @@ def test_check_names_the_member_and_what_to_do(
 @pytest.mark.parametrize(
     ("alarm", "finding"),
     [
-        (NOSPACE, "n2, has the alarm NOSPACE, free space outside its data directory"),
+        (NOSPACE, "n2, has the alarm NOSPACE, free disk space outside its data directory"),
         (CORRUPT, "n2, has the alarm CORRUPT, find out which members have the correct data"),
     ],
 )

@@ -33,7 +33,7 @@ from tests.store.offline.test_restore import make_snapshot
         pytest.param(
             b"x" * 257 + b"ustar" + bytes(300), "it does not start with the signature of a snapshot file", id="no tar"
         ),
-        (bytes(16) + b"\xde\xc0\xef\xbe", "needs the whole data directory"),
+        (bytes(16) + b"\xde\xc0\xef\xbe", "If you have the whole data directory"),
         (b"age-encryption.org/v1\n", "it is encrypted\nage -d"),
         (b'{"key":"a","value":"b"}\n', "it looks like keys exported as JSON\ncoord import"),
         (
