@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 import trio
 
-from coord.disk import RealDisk, write_zeros
+from coord.disk import RealDisk, note_write_ended, write_zeros
 from coord.limits import MIB
 from coord.node.storage.worker import ThreadWorker, run_on_worker
 from coord.runtime.poller import current_poller
@@ -103,6 +103,34 @@ def test_each_write_of_a_job_is_timed_by_itself(monkeypatch: pytest.MonkeyPatch,
     trio.run(main)
     assert len(seen) > 10
     assert set(seen) == {1}
+
+
+def test_a_write_between_two_jobs_does_not_make_the_worker_busy(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The thread drops a job when it takes the next one, and that can close a file."""
+    now = [100.0]
+    seen = []
+    monkeypatch.setattr("coord.node.storage.worker.perf_counter", lambda: now[0])
+
+    async def main() -> None:
+        worker = ThreadWorker("test")
+
+        class Job:
+            def __call__(self) -> None:
+                pass
+
+            def __del__(self) -> None:
+                note_write_ended()
+                now[0] += 30
+                seen.append((threading.current_thread().name, worker.busy_for_s))
+
+        submitted = threading.Event()
+        worker.submit(submitted.wait, lambda _: None)
+        worker.submit(Job(), lambda _: None)
+        submitted.set()
+        assert worker.close()
+
+    trio.run(main)
+    assert seen == [("test", 0)]
 
 
 def test_the_poller_counts_each_job_until_its_completion() -> None:

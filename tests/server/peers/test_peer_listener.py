@@ -9,6 +9,7 @@ import sys
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 import trio
@@ -19,9 +20,9 @@ from coord.limits import PEER_FRAME_BYTES_MAX
 from coord.observe.log import RecordingLog
 from coord.protocol.ops import PEER_SUBPROTOCOL, SUBPROTOCOL
 from coord.protocol.peer.messages import Append
-from coord.server.peers.peer_listener import PeerListener, SocketNetwork
+from coord.server.peers.peer_listener import PeerListener, PeerTls, SocketNetwork
 from coord.testing.sim.network import SimNetwork
-from coord.transport.link import LinkFailed
+from coord.transport.link import KeyRefused, LinkFailed
 from tests.node.peer_rig import TIMEOUTS, PeerCluster, Rig, beat
 from tests.transport.helpers import open_link
 
@@ -180,6 +181,35 @@ def test_plain_http(head: bytes, status: bytes, text: bytes) -> None:
             assert text in answer
 
     trio.run(main)
+
+
+def test_a_probe_is_refused_a_key_that_its_caller_does_not_accept() -> None:
+    async def main() -> None:
+        async with members(1) as (one,):
+            with pytest.raises(KeyRefused) as refused:
+                await SocketNetwork(TIMEOUTS).exchange(str(one.url), b"hello", lambda _: False)
+            assert refused.value.key == b""
+
+    trio.run(main)
+
+
+@pytest.mark.parametrize(("has_tls", "is_encrypted"), [(True, True), (True, False), (False, False)])
+def test_a_revocation_reaches_a_dialed_link_only_if_it_is_encrypted(
+    has_tls: bool, is_encrypted: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    closes: list[str] = []
+
+    async def connect(*_: object, **__: object) -> SimpleNamespace:
+        return SimpleNamespace(is_encrypted=is_encrypted, closed=None, close=lambda _, reason: closes.append(reason))
+
+    async def main() -> None:
+        tls = PeerTls(None, None, "prefer")
+        await SocketNetwork(TIMEOUTS, tls if has_tls else None).dial("http://127.0.0.1:1")
+        await tls.disconnect(lambda _: True, "revoked")
+
+    monkeypatch.setattr("coord.server.peers.peer_listener.open_link", connect)
+    trio.run(main)
+    assert closes == ["revoked"] * is_encrypted
 
 
 def test_too_many_links_are_refused() -> None:

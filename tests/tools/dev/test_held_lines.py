@@ -42,8 +42,16 @@ def test_the_lines_are_dropped_when_the_cluster_serves(starting, monkeypatch):
     status = SimpleNamespace(raft_term=1, leader_id=1, header=SimpleNamespace(revision=1), errors=())
     cluster._update(cluster.nodes[0], status)
     log(cluster, "warn")
+    assert levels(lines) == ["error", "warn"], "a later line appears at once"
     cluster.show_held()
     assert levels(lines) == ["error", "warn"]
+
+
+def test_no_line_is_held_once_the_held_ones_have_appeared(starting):
+    cluster, lines = starting
+    cluster.show_held()
+    log(cluster, "info")
+    assert levels(lines) == ["error", "info", "warn", "info"]
 
 
 def test_the_lines_appear_when_a_node_ends(starting, monkeypatch):
@@ -60,10 +68,16 @@ def test_the_lines_appear_when_a_node_ends(starting, monkeypatch):
 
 
 @pytest.mark.parametrize(
-    ("is_terminal", "flags", "key_at_s", "shown_at_s"),
-    [(True, [], 99, 30), (True, [], 5, 5), (True, ["--log-level=debug"], 99, 0), (False, [], 99, 0)],
+    ("is_terminal", "flags", "key_at_s", "quit_at_s", "shown_at_s"),
+    [
+        (True, [], None, 99, 30),
+        (True, [], 5, 99, 5),
+        (True, [], None, 7, 7),
+        (True, ["--log-level=debug"], None, 99, 0),
+        (False, [], None, 99, 0),
+    ],
 )
-def test_when_the_lines_of_a_slow_start_appear(is_terminal, flags, key_at_s, shown_at_s, monkeypatch):
+def test_when_the_lines_of_a_slow_start_appear(is_terminal, flags, key_at_s, quit_at_s, shown_at_s, monkeypatch):
     times = []
 
     async def run_node(cluster, _, task_status):
@@ -74,8 +88,10 @@ def test_when_the_lines_of_a_slow_start_appear(is_terminal, flags, key_at_s, sho
         await trio.sleep_forever()
 
     async def keys():
-        await trio.sleep(key_at_s)
-        yield "h"
+        if key_at_s is not None:
+            await trio.sleep(key_at_s)
+            yield "h"
+        await trio.sleep_until(began[0] + quit_at_s)  # the end of the keys shuts the cluster down
 
     def write_line(line):
         times.extend(trio.current_time() - began[0] for _ in levels([line]))

@@ -172,6 +172,18 @@ def test_the_backup_timer_and_its_credentials_are_named_and_kept(world: World, n
     assert world.calls == ["stop", "reset-failed", "disable", "daemon-reload"]
 
 
+def test_a_node_in_a_directory_has_no_backup_timer_to_name(world: World, capsys: Capture) -> None:
+    world.layout = Layout.within(world.root / "n1")
+    world.set_up()
+    (world.layout.home / "backup.env").touch()
+    (world.root / "etc/systemd/system/coord-backup.timer").touch()
+    for _ in range(2):
+        assert main(["leave", f"--dir={world.layout.home}"]) == 0
+        said = capsys.readouterr().err
+        assert "backup.env" not in said
+        assert "coord-backup.timer" not in said
+
+
 def test_the_help_says_that_the_last_member_ends_the_cluster(capsys: Capture) -> None:
     assert main(["leave", "--help"]) == 0
     assert "If this is the last member, the cluster ceases to exist." in capsys.readouterr().out

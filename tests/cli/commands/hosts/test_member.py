@@ -66,3 +66,9 @@ def test_a_free_name_and_a_repeated_add_are_left_to_the_cluster(client, name, ca
     client.member_list().members = [Member(0xA1, "n1", ("http://a:1", "http://b:1"), ())]
     assert main(["member", "add", name, "--peer-urls=http://b:1,http://a:1"]) == 0
     assert "Warning" not in capsys.readouterr().err
+
+
+def test_a_free_name_at_new_urls_is_added(client, capsys):
+    assert main(["member", "add", "n4", "--peer-urls=http://127.0.0.1:1"]) == 0
+    client.member_add.assert_called_once()
+    assert "Warning" not in capsys.readouterr().err

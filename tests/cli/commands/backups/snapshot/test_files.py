@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import bz2
 import gzip
+import io
 import lzma
 import tarfile
 from pathlib import Path
 
 import pytest
 
+from coord.cli.commands.backups.snapshot.bucket import Stored
 from coord.cli.commands.backups.snapshot.download import to_file
 from coord.cli.main import main
 from coord.disk import ReadOnlyDisk
@@ -55,6 +57,33 @@ def test_a_file_that_is_no_snapshot_is_refused_with_its_type(
         assert error.startswith(f"Error: {file} is no")
         assert message in error
     assert list(tmp_path.iterdir()) == [file]
+
+
+def test_a_packed_file_in_a_bucket_is_named_and_not_kept(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
+) -> None:
+    url = "s3://vault/backup"
+
+    class Packed:
+        def __str__(self) -> str:
+            return url
+
+        def open(self) -> io.BytesIO:
+            return io.BytesIO(lzma.compress(b"x"))
+
+    monkeypatch.setattr(Stored, "find", lambda _: Packed())
+    assert main(["snapshot", "fetch", url, str(tmp_path / "file")]) == 1
+    assert f"{url} is not a snapshot: it is compressed by xz\nunpack it" in capfd.readouterr().err
+    assert not list(tmp_path.iterdir())
+
+
+def test_a_directory_without_a_store_is_not_called_a_copied_store(
+    tmp_path: Path, capfd: pytest.CaptureFixture[str]
+) -> None:
+    assert main(["recover", "--show", str(tmp_path)]) == 1
+    said = "".join(capfd.readouterr())
+    assert "is not a coord data directory: it has no identity file" in said
+    assert "data.mdb" not in said
 
 
 @pytest.mark.parametrize("given", ["", "store", "store/data.mdb"])
