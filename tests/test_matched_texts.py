@@ -42,6 +42,7 @@ RELEASED = {
     "CLOCK_BEHIND": "behind",
     "WAITS_FOR": " waits for ",
     "WITHOUT_LOCKS": " without locks",
+    "PROFILE_START": "# A profile ",
     "TAKES_ONLY_TLS": "takes only TLS",
     "WANTS_CERTIFICATE": "wants a certificate",
     "TAKES_NO_CERTIFICATE": "takes no certificate",
@@ -71,6 +72,7 @@ RELEASED = {
     "MOUNT_FOR_WRITING": "mount it for writing, and name it in ReadWritePaths",
 }
 WRITERS = {
+    "client/connection/profile.py": "PROFILE_START",
     "disk.py": "MOUNT_FOR_WRITING",
     "errors.py": "ANSWER_TOO_LARGE READ_IN_PAGES WRITTEN_MEANWHILE NOTHING_REVERTED",
     "mvcc/auth/store.py": "NEEDS_ROLE SESSION_OF_OTHER_USER UNREGISTERED_KEY",

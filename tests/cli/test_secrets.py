@@ -13,7 +13,7 @@ import pytest
 import coord
 from coord.cli.command import Command
 from coord.cli.global_flags import GLOBAL_FLAGS
-from coord.client.connection.profile import Profile
+from coord.client.connection.profile import Profile, render_profile
 from coord.config import OPTIONS
 from coord.config.etcd.flags import NAMES
 from coord.errors import ConnectionFailed
@@ -41,6 +41,12 @@ URLS = (f"http://root:{WORD}@127.0.0.1:1", f"https://root:a b'{WORD}@127.0.0.1:1
 TRACES = (WORD, TOKEN[20:40], SECRETS["profile in base64"][-24:-4], SECRETS["key in base64"][120:140])
 COMMANDS = {path.removeprefix("coord "): one for path, one in commands() if isinstance(one, Command)}
 each_secret = pytest.mark.parametrize("secret", SECRETS.values(), ids=SECRETS)
+
+
+def test_a_profile_that_coord_wrote_is_hidden_in_base64_too():
+    written = render_profile(Profile(("http://127.0.0.1:1",), user="shop", password=WORD))
+    encoded = b64encode(written.encode()).decode()
+    assert encoded[-24:-4] not in redact(f"cannot read {encoded}")
 
 
 def assert_clean(text, where=""):
@@ -241,11 +247,11 @@ def test_a_wrong_file_is_not_quoted(run, address, text, tmp_path):
 
 @pytest.mark.parametrize("line", ["snapshot save", "cert client", "render template"])
 def test_no_file_is_named_after_a_secret(run, line):
-    assert "an argument has a join token" in run(*line.split(), TOKEN)
+    assert "an argument contains a join token" in run(*line.split(), TOKEN)
 
 
 def test_the_text_of_a_profile_is_refused_with_advice(run):
-    assert "COORD_PROFILE has the contents of a profile: save them in a file" in run("get", "a", COORD_PROFILE=PROFILE)
+    assert "COORD_PROFILE contains the text of a profile: save it in a file" in run("get", "a", COORD_PROFILE=PROFILE)
 
 
 @each_secret

@@ -11,6 +11,7 @@ from attrs import evolve, field, frozen
 
 from coord.client.connection.endpoints import parse_endpoints
 from coord.helpers.redaction import hide_login, redact, redacted_repr, refuse_secret
+from coord.matched_texts import PROFILE_START
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -196,7 +197,7 @@ def _endpoints_in(table: Mapping[str, Any]) -> tuple[str, ...]:
 def render_profile(profile: Profile) -> str:
     """Return the text of a profile's file. It has secrets, so only its owner should be able to read the file."""
     lines = [
-        "# A coord profile: set COORD_PROFILE to this file's path. Anyone who can read it has its user's permissions.",
+        f"{PROFILE_START}of coord: set COORD_PROFILE to its path. Anyone who can read it has its user's permissions.",
         f"endpoints = {render_value(profile.endpoints)}",
         *(f"{key} = {_quoted(text)}" for key in _TEXT_KEYS if (text := getattr(profile, key.replace("-", "_")))),
     ]
