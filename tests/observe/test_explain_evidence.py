@@ -161,7 +161,7 @@ def test_what_is_missing_is_said() -> None:
     lost = {("n1", 1), ("n1", 2), ("n2", 5)}
     lines = [one for one in Scene().lines if one["node"] != "n3" and (one["node"], one["seq"]) not in lost]
     assert read(lines)[1].unseen == [
-        "There is no log of n3.",
+        "There is no log of n3, so this report may be incomplete.",
         "The log of n1 begins at 2027-01-15T08:00:05Z, and is missing 2 earlier lines.",
         "The log of n2 is missing 1 line between 2027-01-15T08:00:10Z and 2027-01-15T08:00:10Z.",
     ]
@@ -287,7 +287,10 @@ def test_the_revisions_of_a_restored_cluster_are_told_exactly(revision: int) -> 
     scene.say(1, "compaction.history.dropped", revision=revision)
     found = {one.kind: one for one in read(scene.lines)[0]}
     assert "that happened 5 times" in found["large_delete"].summary
-    assert f"(revision {revision}). The last values are at revision {revision - 1}." in found["large_delete"].summary
+    assert (
+        f"(revision {revision}). The last values are in the history at revision {revision - 1}."
+        in found["large_delete"].summary
+    )
     assert f"up to revision {revision}." in found["history_dropped"].summary
 
 

@@ -36,7 +36,9 @@ def deleted(prefix, **fields):
 )
 def test_a_deleted_prefix_is_shown_as_it_was_written_and_gets_no_advice_to_undo_it(prefix, shown):
     change = deleted(prefix)
-    assert change.summary.endswith(f"with the prefix {shown} (revision 9). The last values are at revision 8.")
+    assert change.summary.endswith(
+        f"with the prefix {shown} (revision 9). The last values are in the history at revision 8."
+    )
     assert change.advice == ""
 
 

@@ -108,10 +108,10 @@ def test_hello_is_decoded(wire: list[Any], message: ClientHello) -> None:
         (encode([2, 0, 0, [], encode([])]), Code.INVALID_ARGUMENT, "a writes message must be"),
         (encode([2, 0, 0, [[1]], encode([PUT])]), Code.INVALID_ARGUMENT, "a writes message must be"),
         (encode([2, 0, 0, [[-1, 0]], encode([PUT])]), Code.INVALID_ARGUMENT, "a writes message must be"),
-        (encode([0, 1]), Code.INVALID_ARGUMENT, "hello must have"),
+        (encode([0, 1]), Code.INVALID_ARGUMENT, "hello must be an array of 4 items"),
         (encode([0, 0, "x"]), Code.INVALID_ARGUMENT, "version in the hello message must be at least 1"),
         (encode([0, 1, b"x"]), Code.INVALID_ARGUMENT, "must be a string, not a byte string"),
-        (encode([0, 1, "x", 0, 0]), Code.UNIMPLEMENTED, "hello has more than the 4 items"),
+        (encode([0, 1, "x", 0, 0]), Code.UNIMPLEMENTED, "hello has more than the 4 array items"),
     ],
 )
 def test_message_without_readable_ids_is_answered_by_id_0(data: bytes, code: Code, part: str) -> None:
@@ -128,8 +128,12 @@ def test_message_without_readable_ids_is_answered_by_id_0(data: bytes, code: Cod
     [
         (writes(PUT, client=-1), Code.INVALID_ARGUMENT, "client must be an unsigned integer"),
         (writes(PUT, low="1"), Code.INVALID_ARGUMENT, "low must be an unsigned integer"),
-        (encode([2, 0, 0, [[1, 0]]]), Code.INVALID_ARGUMENT, "writes must have 5 items"),
-        (encode([2, 0, 0, [[1, 0]], encode([PUT]), [], 1]), Code.UNIMPLEMENTED, "writes has more than the 6 items"),
+        (encode([2, 0, 0, [[1, 0]]]), Code.INVALID_ARGUMENT, "writes must be an array of 5 items"),
+        (
+            encode([2, 0, 0, [[1, 0]], encode([PUT]), [], 1]),
+            Code.UNIMPLEMENTED,
+            "writes has more than the 6 array items",
+        ),
         (waiting(1), Code.INVALID_ARGUMENT, "item 6 of a writes message must be an array"),
         (waiting([[0, 0, 1, False]], [0, b"a/1", b""]), Code.INVALID_ARGUMENT, "each put that has a lease"),
         (waiting([[0, 0, 1, False]], [PUT]), Code.INVALID_ARGUMENT, "write 0 must be a put with a lease"),
@@ -145,7 +149,7 @@ def test_message_without_readable_ids_is_answered_by_id_0(data: bytes, code: Cod
         (encode([2, 0, 0, [[1, 0]], b""]), Code.INVALID_ARGUMENT, "the body of a writes message: malformed CBOR"),
         (writes(PUT, PUT, ids=[[1, 0]]), Code.INVALID_ARGUMENT, "1 request ids for 2 writes"),
         (writes([1, 1, None], ids=[[1, 0]]), Code.INVALID_ARGUMENT, "a write must be an array"),
-        (writes([1, 1, None, [], 0], ids=[[1, 0]]), Code.UNIMPLEMENTED, "a write has more than the 4 items"),
+        (writes([1, 1, None, [], 0], ids=[[1, 0]]), Code.UNIMPLEMENTED, "a write has more than the 4 array items"),
     ],
 )
 def test_broken_writes_are_answered_by_their_ids(data: bytes, code: Code, part: str) -> None:
@@ -164,8 +168,8 @@ def test_broken_writes_are_answered_by_their_ids(data: bytes, code: Code, part: 
         ([], 0, Code.INVALID_ARGUMENT, "a request must be an array"),
         (["a", 20, 0, []], 0, Code.INVALID_ARGUMENT, "the id of a request"),
         ([-1, 20, 0, []], 0, Code.INVALID_ARGUMENT, "the id of a request"),
-        ([5, 20, 0], 5, Code.INVALID_ARGUMENT, "must have 4 items"),
-        ([5, 20, 0, [], 1], 5, Code.UNIMPLEMENTED, "a request has more than the 4 items"),
+        ([5, 20, 0], 5, Code.INVALID_ARGUMENT, "must be an array of 4 items"),
+        ([5, 20, 0, [], 1], 5, Code.UNIMPLEMENTED, "a request has more than the 4 array items"),
         ([5, "get", 0, []], 5, Code.INVALID_ARGUMENT, "method must be"),
         ([5, 20, -1, []], 5, Code.INVALID_ARGUMENT, "timeout_ms must be"),
         ([5, 20, 0, b""], 5, Code.INVALID_ARGUMENT, "the arguments of a request must be an array"),

@@ -24,8 +24,8 @@ _PROFILE: Final = (
     r"|(?:IyBBIHByb2ZpbGU|ZW5kcG9pbnRz)[A-Za-z0-9+/=\s\\]*"
 )
 _REFUSALS: Final = {
-    _PROFILE: "the contents of a profile: save them in a file, and pass its path with --profile or COORD_PROFILE",
-    _KEY: "the contents of a key or certificate: save them in a PEM file, and pass the path of that file instead",
+    _PROFILE: "the text of a profile: save it in a file, and pass its path with --profile or COORD_PROFILE",
+    _KEY: "the text of a key or certificate: save it in a PEM file, and pass the path of that file instead",
     _TOKEN: "a join token: pass such a token only to 'coord join', as its argument",
 }
 _SECRETS: Final = "|".join(

@@ -298,7 +298,7 @@ def test_actions_are_changes_and_a_question_for_a_key_finds_its_range():
             await client.delete("config/", prefix=True)
             await client.compact(revision)
             assert await told(client) == []
-            last_values = f"The last values are at revision {revision}."
+            last_values = f"The last values are in the history at revision {revision}."
             changes = (await etcd_client(cluster).request(Method.INCIDENTS, []))[4]
             assert [(row[0], row[4].partition(" at ")[2].partition(" ")[2]) for row in changes[-2:]] == [
                 ("keys_deleted", f"deleted 60 keys with the prefix config/ (revision {revision + 1}). {last_values}"),

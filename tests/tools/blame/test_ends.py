@@ -182,7 +182,7 @@ def test_a_range_that_merely_covers_the_key_is_not_blamed():
     (told,) = store.answer(*logged(RANGE | {"revision": revision + 1})).incidents
     assert told.summary == (
         f"tool[2]@h at 10.0.0.1 deleted the key a (revision {revision}). The previous writer was app[1]@h at 10.0.0.1. "
-        "The last value is at revision 1."
+        "The last value is in the history at revision 1."
     )
     assert (told.advice, told.evidence) == ("", ())
 

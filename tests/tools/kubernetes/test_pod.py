@@ -46,7 +46,10 @@ def test_a_pod_that_cannot_read_its_backups_founds_nothing(tmp_path: Path) -> No
     (tmp_path / "backups").rmdir()
     assert not pod.why_not_found(1), "the first backup makes the directory"
     (tmp_path / "backups").touch()
-    assert pod.why_not_found(1) == f"locks-1 cannot check whether {tmp_path}/backups has backups: Not a directory"
+    assert pod.why_not_found(1) == (
+        f"locks-1 will not create an empty cluster, because it cannot check whether {tmp_path}/backups has backups: "
+        "Not a directory"
+    )
 
 
 def test_a_pod_names_its_newest_backup_and_restores_none_unasked(tmp_path: Path) -> None:

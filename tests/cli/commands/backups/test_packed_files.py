@@ -83,8 +83,11 @@ def test_the_advice_to_verify_covers_a_compressed_tar_archive(compress: Pack, ki
 @pytest.mark.parametrize(
     ("data", "hint"),
     [
-        (LINE, "coord import 'my keys'"),
-        (b"age-encryption.org/v1\n", "age -d -i KEY 'my keys' | coord snapshot verify -"),
+        (LINE, "to import these keys, run: coord import 'my keys'"),
+        (
+            b"age-encryption.org/v1\n",
+            "decrypt it first, for example: age -d -i KEY 'my keys' | coord snapshot verify -",
+        ),
     ],
 )
 def test_the_advice_for_other_files_quotes_the_name_too(data: bytes, hint: str) -> None:

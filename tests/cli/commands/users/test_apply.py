@@ -180,7 +180,7 @@ def test_a_file_that_does_not_fit_the_cluster_changes_nothing(host, root):
             assert root.apply("users.new = {}\n" + text, status=3) == ""
             assert re.search(message, root.errors)
         root.apply(SHOP + "save-profile = 'missing/shop.toml'", status=3)
-        assert "users.shop.save-profile: the directory" in root.errors
+        assert "users.shop.save-profile: cannot create missing/shop.toml: its directory" in root.errors
         root.apply(SHOP + "save-profile = 'root.password'", status=3)
         assert "not a profile with this user's name and password" in root.errors
         for text in (SHOP, "users.root = {}"):

@@ -36,11 +36,12 @@ from tests.store.offline.test_restore import make_snapshot
             b"x" * 257 + b"ustar" + bytes(300), "it does not start with the signature of a snapshot file", id="no tar"
         ),
         (bytes(16) + b"\xde\xc0\xef\xbe", "If you have the whole data directory"),
-        (b"age-encryption.org/v1\n", "it is encrypted\nage -d"),
-        (b'{"key":"a","value":"b"}\n', "it looks like keys exported as JSON\ncoord import"),
+        (b"age-encryption.org/v1\n", "it is encrypted\ndecrypt it first, for example: age -d"),
+        (b'{"key":"a","value":"b"}\n', "it looks like keys exported as JSON\nto import these keys, run: coord import"),
         (
             bytes(16) + b"\xde\xc0\xef\xbe",
-            "it is the database file from a node's data directory\ncoord recover --show DIR",
+            "it is the database file from a node's data directory\nthis file alone cannot be restored. "
+            "If you have the whole data directory, run: coord recover --show DIR",
         ),
         (b"hello", "it does not start with the signature of a snapshot file"),
         (b"", "it is empty"),
