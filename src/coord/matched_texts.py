@@ -57,8 +57,8 @@ WITHOUT_LOCKS: Final = " without locks"
 """Ends the `kind` of suppressed log lines about leases that held no lock. `coord explain` since 0.8 looks for it."""
 
 PROFILE_START: Final = "# A profile "
-"""Begins the file of a profile. Commands since 0.5 recognize these words in Base64, as a Kubernetes Secret has them, and
-then keep the profile's secrets out of their errors (`helpers/redaction.py`)."""
+"""Begins the file of a profile. Commands since 0.5 recognize these words in Base64, as a Kubernetes Secret has them,
+and then keep the profile's secrets out of their errors (`helpers/redaction.py`)."""
 
 # Refusals of a connection, which clients and nodes find in the body of an HTTP response.
 

@@ -149,7 +149,7 @@ def test_message_without_readable_ids_is_answered_by_id_0(data: bytes, code: Cod
         (encode([2, 0, 0, [[1, 0]], b""]), Code.INVALID_ARGUMENT, "the body of a writes message: malformed CBOR"),
         (writes(PUT, PUT, ids=[[1, 0]]), Code.INVALID_ARGUMENT, "1 request ids for 2 writes"),
         (writes([1, 1, None], ids=[[1, 0]]), Code.INVALID_ARGUMENT, "a write must be an array"),
-        (writes([1, 1, None, [], 0], ids=[[1, 0]]), Code.UNIMPLEMENTED, "a write has more than the 4 array items"),
+        (writes([1, 1, None, [], 0], ids=[[1, 0]]), Code.UNIMPLEMENTED, "a write has more than the 4 items"),
     ],
 )
 def test_broken_writes_are_answered_by_their_ids(data: bytes, code: Code, part: str) -> None:

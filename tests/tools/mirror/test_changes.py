@@ -157,7 +157,7 @@ def test_a_name_that_a_copy_cannot_have_is_refused(target: bytes, key: bytes) ->
 def test_a_foreign_value_is_no_checkpoint() -> None:
     for value in (b"", b"[]", b"{}", b'{"source":"x"}'):
         with pytest.raises(
-            ValueError, match="a key below 'coord/mirror/', .* has a value that is not a mirror's checkpoint"
+            ValueError, match=r"a key below 'coord/mirror/', .* has a value that is not a mirror's checkpoint"
         ):
             Checkpoint.from_value(value)
 
