@@ -195,8 +195,7 @@ class Model:
             if pair is None or pair[1] != guard[1]:
                 raise Refused(
                     "Aborted",
-                    f"coord: fence lost: the key that guards this write no longer has create revision {guard[1]}, so "
-                    "the write was not applied",
+                    f"coord: fence lost: the key no longer has create revision {guard[1]}",
                 )
         needs_allowance = self.no_space and (op in (1, 5) or (op == 3 and _puts(arguments)))
         if needs_allowance and not self._has_allowance(op, guard, arguments):

@@ -105,7 +105,7 @@ def test_limits(run):
     assert limits() == limits("shop") == {"requests": 100, "write_bytes": 16384, "leases": 200, "connections": 100}
     assert "needs the role root" in run("user limit shop --clear", "shop", fails=True)
     assert "user name not found" in run("user limit nobody --leases=1", fails=True)
-    assert "cannot set limits for the user root" in run("user limit root --leases=1", fails=True)
+    assert "the user root has no limits" in run("user limit root --leases=1", fails=True)
     run("user limit shop --clear --leases=2")
     assert limits() == {"leases": 2}
 

@@ -243,7 +243,7 @@ def test_a_revert_and_a_copied_value_count():
         ([b"s/", 0, QUOTA_LIMIT_MAX + 1], "a quota's limit must be at most"),
         ([b"s/", -1, 0], "bytes"),
         ([b"t/", 0, 0], "the prefix t/ has no quota"),
-        ([b"t/", 1, 0], "there can be at most 1 quotas"),
+        ([b"t/", 1, 0], "there can be 1 quotas"),
     ],
 )
 def test_a_bad_limit_or_prefix_changes_nothing(arguments, words, monkeypatch):

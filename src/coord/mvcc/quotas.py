@@ -170,7 +170,7 @@ class Quotas:
             return
         if quota is None:
             if len(self.by_prefix) >= QUOTAS_MAX:
-                raise ResourceExhausted(f"coord: there can be at most {QUOTAS_MAX} quotas: remove some first")
+                raise ResourceExhausted(f"coord: there can be {QUOTAS_MAX} quotas: remove some first")
             quota = self.by_prefix[prefix] = Quota(prefix)
             self._sort()
             self._count_step(quota)

@@ -69,7 +69,7 @@ def test_limits_change_one_by_one_and_outlast_a_password_and_a_restart_but_not_t
     [
         ("ann", ["ann", 0, 0, 0, 0, 0], "user limit needs the role root"),
         ("root", ["nobody", 1, 0, 0, 0, 0], "user name not found"),
-        ("root", ["root", 1, 0, 0, 0, 0], "cannot set limits for the user root"),
+        ("root", ["root", 1, 0, 0, 0, 0], "the user root has no limits"),
         ("root", ["ann", 9, -2, 0, 0, 0], "limit on write_bytes must be 1 to"),
         ("root", ["ann", 9, 0, 0, 0, LIMIT_MAX + 1], "limit on connections must be 1 to"),
         ("root", ["ann", 9, 0, "1", 0, 0], "leases"),

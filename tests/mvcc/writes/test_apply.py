@@ -76,7 +76,7 @@ def raising_write_changes_nothing(plant: Callable[[], Any] | None = None) -> Non
         answers = rig.entry([0, TXN, None, [[], operations, []]])
     assert answers[0].result == (
         "Internal",
-        "coord: internal error (KeyError) while applying this write; nothing was changed",
+        "coord: applying this write raised KeyError; nothing was changed",
     )
     assert rig.last.notes == [("apply.write.raised", {"index": rig.last.index, "position": 0, "error": "KeyError"})]
     assert rig.last.events == []

@@ -347,5 +347,5 @@ def test_registration_shares_no_entry() -> None:
     register = frame([0, REGISTER, None, []])
     first, second = rig.frames(register, register)
     assert first.ok
-    assert second.result == ("InvalidArgument", "coord: a client registration must be the only write in its log entry")
+    assert second.result == ("InvalidArgument", "coord: register must be alone in its entry")
     assert rig.register() == first.result + 1

@@ -143,7 +143,7 @@ def test_a_put_that_raises_changes_nothing_and_the_others_are_applied(
     assert [answer.ok for answer in answers] == [False, True, False, True, True, True]
     assert answers[2].result == (
         "Internal",
-        "coord: internal error (RuntimeError) while applying this write; nothing was changed",
+        "coord: applying this write raised RuntimeError; nothing was changed",
     )
     assert [note[1]["position"] for note in rig.last.notes] == [2]
     others = other.frames(refused, frame(puts[0], puts[2], client=CLIENT, low=1), last)

@@ -467,9 +467,7 @@ class AuthStore:
             raise _failed("root user does not have root role")
         if not self.is_enabled:
             if not token_key:
-                raise InvalidArgument(
-                    "coord: cannot enable authentication, because the request has no key for signing auth tokens"
-                )
+                raise InvalidArgument("coord: the key for tokens is missing")
             self.is_enabled = True
             self.token_key = token_key
 
@@ -513,7 +511,7 @@ class AuthStore:
                 return False
             raise FailedPrecondition(f"coord: this certificate is not registered for user {name!r}")
         if is_registered:
-            _check_limit(user.keys, USER_KEYS_MAX, "registered certificates per user")
+            _check_limit(user.keys, USER_KEYS_MAX, "certificates of a user")
         self._set_user(name, evolve(user, keys=user.keys ^ {key} if key else frozenset()))
         return True
 
@@ -528,10 +526,7 @@ class AuthStore:
         user = self._user(name)
         limits = user.limits.changed(*values)
         if name == ROOT and any(limits):
-            raise FailedPrecondition(
-                "coord: cannot set limits for the user root, because root must always be able to change the limits of "
-                "other users"
-            )
+            raise FailedPrecondition("coord: the user root has no limits, so that it can always change those of others")
         self.limits[name] = limits
         if not any(limits):
             del self.limits[name]
@@ -599,7 +594,7 @@ class AuthStore:
         if before == kind:
             return False
         if before is None:
-            _check_limit(role, PERMISSIONS_MAX, "permissions per role")
+            _check_limit(role, PERMISSIONS_MAX, "permissions in a role")
         role[key, range_end] = kind
         self._save_role(name)
         holders = self._cached_holders(name)
@@ -685,7 +680,7 @@ handler returns True if it changed anything."""
 
 def _check_limit(rows: Sized, limit: int, what: str) -> None:
     if len(rows) >= limit:
-        raise ResourceExhausted(f"coord: there can be at most {limit} {what}: delete some first")
+        raise ResourceExhausted(f"coord: there can be {limit} {what}: delete some first")
 
 
 def _check_keys(name: str, permissions: MergedPermissions, access: Access, start: bytes, end: bytes | None) -> None:

@@ -414,9 +414,7 @@ class WriteApplier:
             applied.notes.append(
                 ("apply.write.raised", {"index": applied.index, "position": context.position, "error": name})
             )
-            error = ApiError(
-                f"coord: internal error ({name}) while applying this write; nothing was changed", code=Code.INTERNAL
-            )
+            error = ApiError(f"coord: applying this write raised {name}; nothing was changed", code=Code.INTERNAL)
         elif isinstance(error, QuotaExceeded):
             self.quotas.refusals += 1
             context.add_notable(quota_refusal(error))
@@ -435,12 +433,7 @@ class WriteApplier:
         key, create = guard
         state = self.writer.index.state(key)
         if state is None or state[CREATE] != create:
-            raise FenceLost(
-                f"coord: fence lost: the key that guards this write no longer has create revision {create}, so the "
-                "write was not applied",
-                key,
-                create,
-            )
+            raise FenceLost(f"coord: fence lost: the key no longer has create revision {create}", key, create)
 
     def _put(self, context: EntryContext, arguments: list[Any]) -> bytes:
         return put(self.writer, arguments)
@@ -564,7 +557,7 @@ class WriteApplier:
         # S17: the entry's log index serves as the client id, because it is never reused.
         client = context.applied.index
         if context.position:
-            raise errors.InvalidArgument("coord: a client registration must be the only write in its log entry")
+            raise errors.InvalidArgument("coord: register must be alone in its entry")
         self.clients.register(client, context.user if self.auth.is_enabled else "")
         return encode(client)
 

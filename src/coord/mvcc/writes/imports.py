@@ -98,15 +98,10 @@ class Imports:
         found = self._open_import(user, lease) or Import(*self._auth_context(user))
         row = encode([puts, others])
         if lease in self.committed or number in found.parts:
-            raise FailedPrecondition(
-                f"coord: cannot add part {number} to the import with lease {lease:x}: it already has that part, or is "
-                "already committed"
-            )
+            raise FailedPrecondition(f"coord: the import of lease {lease:x} has part {number} already, or is committed")
         if self._bytes + len(row) + _ROW_BYTES > IMPORT_BYTES_MAX:
-            most = f"the imports in progress may hold at most {IMPORT_BYTES_MAX // MIB} MiB in total"
-            raise ResourceExhausted(
-                f"coord: {most}: nothing was written; split the import, or use 'coord snapshot restore'"
-            )
+            most = f"imports can hold {IMPORT_BYTES_MAX // MIB} MiB at once"
+            raise ResourceExhausted(f"coord: {most}: nothing was written; split it, or use 'coord snapshot restore'")
         if lease not in self._open:
             self._open[lease] = found
             self._put_head(lease, found)
