@@ -554,8 +554,8 @@ _warn("snapshot.receipt.refused",
       "says why.",
       member=ID, index=INT, reason=TEXT)
 _warn("snapshot.receipt.failed",
-      "This member could not receive or install a Raft snapshot from the leader, so it has not caught up yet. `error` "
-      "gives the cause.",
+      "This member did not receive or install a Raft snapshot from the leader. `error` gives the cause. If the member "
+      "is still behind, the leader sends another.",
       member=ID, index=INT, error=TEXT)
 _info("backup.file.started", "The member begins a scheduled backup.", directory=TEXT)
 _info("backup.file.finished",

@@ -69,7 +69,7 @@ def test_members_register_their_keys_after_an_upgrade_and_nobody_replaces_one() 
         with pytest.raises(FailedPrecondition, match="upgrade finish"):
             await client.request(Method.REQUIRE_KEYS, [])
         await client.request(Method.CLUSTER_VERSION, [REGISTERED_KEYS.since])
-        with pytest.raises(FailedPrecondition, match="no host key is registered yet"):
+        with pytest.raises(FailedPrecondition, match=r"the TLS key of .* is not registered yet"):
             await client.request(Method.REQUIRE_KEYS, [])
         await until(lambda: registered(cluster))
         with pytest.raises(FailedPrecondition, match="n2 already has a different host key"):

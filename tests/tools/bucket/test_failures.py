@@ -187,7 +187,7 @@ def test_only_a_server_that_misses_a_checksum_gets_that_advice() -> None:
 
 def test_a_failed_cleanup_is_not_taken_for_the_reason() -> None:
     error = answer(403, "AccessDenied", "no").replace("GET", "DELETE").replace("sig=", "uploadId=")
-    assert "neither confirmed the upload nor removed its parts (403" in explain(error, "write", URL, {}).text
+    assert "did not confirm the upload, and removing its parts failed too (403" in explain(error, "write", URL, {}).text
 
 
 def test_an_empty_or_harmless_variable_hides_nothing() -> None:

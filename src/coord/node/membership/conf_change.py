@@ -224,7 +224,8 @@ def require_keys(membership: Membership) -> Membership:
     """
     if missing := [one for one in membership.members if one.incarnation and not one.key]:
         raise FailedPrecondition(
-            f"coord: cannot require registered keys, because no host key is registered yet for {_names(missing)}"
+            f"coord: cannot require registered keys, because the TLS key of {_names(missing)} is not registered yet: a "
+            "running member registers its key by itself within seconds; then try again"
         )
     return evolve(membership, requires_keys=True)
 

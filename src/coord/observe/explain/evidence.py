@@ -82,7 +82,7 @@ SAYS: Final = {
     "raft.leader.lost": "loses the leader {leader}: {reason}",
     "raft.leader.stuck": "has waited {ms} for its disk, and transfers leadership",
     "raft.leader.full": "has a full disk, and transfers leadership",
-    "raft.leader.far": "needs {ms} to reach a quorum, and {to} is closer",
+    "raft.leader.far": "needs {ms} to reach a quorum, and transfers leadership to {to}, which is closer to a quorum",
     "raft.transfer.started": "transfers leadership to {to}",
     "raft.quorum.lost": "loses contact with a quorum, and steps down",
     "raft.election.started": "asks for {pre}votes: {reason}",

@@ -94,7 +94,9 @@ def _refusal(answer: Answer, action: str, url: BucketUrl, environ: Mapping[str, 
     code = answer.code
     said = without_secrets(_said(answer), environ)
     if answer.is_of_cleanup:
-        return CommandError(f"{failed}: {server} neither confirmed the upload nor removed its parts ({said})")
+        return CommandError(
+            f"{failed}: {server} did not confirm the upload, and removing its parts failed too ({said})"
+        )
     if code in _BAD_REGION and re.search(r"(?i)region|location|endpoint", answer.message):
         return CommandError(f"{failed}: the bucket is in another region, so set AWS_REGION to that region ({said})")
     if code in ("NoSuchBucket", "ContainerNotFound") or (status == "404" and action == "list"):

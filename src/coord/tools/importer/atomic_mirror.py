@@ -37,7 +37,7 @@ from coord.tools.mirror.checkpoint import Checkpoint
 from coord.tools.mirror.engine import Mirror
 from coord.tools.mirror.json_client import MirrorError
 
-_BY_PARTS: Final = "run 'coord mirror' first, which copies the keys in small parts, and then repeat this import"
+_BY_PARTS: Final = "run 'coord mirror', which copies the keys in small parts, and then repeat this import"
 
 
 class BatchFailed(MirrorError):
@@ -93,7 +93,8 @@ class AtomicMirror(Mirror):
                 yield changes
         except Compacted:
             self.notify(
-                f"The source has compacted the revision that was being copied. If that happens again, {_BY_PARTS}."
+                "The source has compacted the revision that was being copied, so the copy starts again. If that keeps "
+                f"happening, stop this import, {_BY_PARTS}."
             )
             raise
 

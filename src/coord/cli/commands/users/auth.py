@@ -151,7 +151,7 @@ auth = Group(
             _check,
             usage="",
             text="""
-            List the clients that are connected without a user, or were within the last hour.
+            List the clients that are not logged in as an existing user, now or within the last hour.
 
             All members are checked. The exit status is 1 if 'coord auth enable' would lock out a connected client. An
             etcd client with several endpoints logs in at only one of them, and can seem to have no user at the others,

@@ -167,8 +167,8 @@ cert = Group(
             text="""
             Make a CA (certificate authority), which signs certificates.
 
-            Every node and client needs its certificate, ca.crt. Only 'coord cert' needs its key, ca.key. If --force
-            replaces a CA, renew all certificates, because the new one did not sign them.
+            Every node and client needs the CA's certificate, ca.crt. Its key, ca.key, is needed only for signing. If
+            --force replaces a CA, renew all certificates, because the new one did not sign them.
             """,
             examples="""
             coord cert ca

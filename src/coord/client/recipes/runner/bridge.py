@@ -197,7 +197,7 @@ class Entered(Generic[Value]):
             self.portal.poll(self._check_event_loop)
             with self.portal.driver.loop.scope() as self._entering:
                 return await self._open_block()
-            raise RuntimeError("the event loop is closed")
+            raise RuntimeError("this task's event loop was closed while the task was waiting to enter the block")
 
     async def _open_block(self) -> Value:
         manager = self._make(self.portal)

@@ -180,7 +180,7 @@ import_ = Command(
     coord import cfg.jsonl
     consul kv export cfg/ | coord import -
     coord import etcd.snapshot
-    coord import http://127.0.0.1:2379 --finish
+    coord import http://127.0.0.1:2379 --finish    # the last copy, once etcd's writers have stopped
     """,
     flags=(
         Flag("dry-run", "Show what importing the file would change, without writing anything."),
