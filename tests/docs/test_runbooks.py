@@ -108,7 +108,7 @@ def secure(page: Page, hosts: list[Host]) -> None:
 
 def add_users(by_hand: Page, page: Page, host: Host) -> None:
     assert "Authentication Enabled" in host.run(*by_hand["Enable authentication"])
-    assert "Old password revoked" in host.run(*page["Passwords and tokens"])
+    assert "Old password ended" in host.run(*page["Passwords and tokens"])
     assert host.run("COORD_USER= coord endpoint health").count("is healthy") == 3
 
 

@@ -92,7 +92,9 @@ def test_quotas(run):
     )
 
     said = run("quota set shop/ --keys=1")
-    assert all(words in said for words in ("1 of 1", "The limit on bytes is removed", "The quota is already used up"))
+    assert all(
+        words in said for words in ("1 of 1", "previous limit on bytes was removed", "The quota is already used up")
+    )
     assert "The quota of rival/ is removed" in run("quota remove rival/")
 
 

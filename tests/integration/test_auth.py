@@ -231,10 +231,7 @@ def test_a_password_changes_without_a_gap(node: NodeProcess) -> None:
     assert run(node, "--user=root:top user add carol:old")[0] == 0
     assert run(node, "--user=root:top user grant-role carol app")[0] == 0
     assert run(node, "--user=root:top user passwd carol --keep-old --interactive=false", b"new\n")[0] == 0
-    assert (
-        run(node, "--user=root:top user get carol")[1].splitlines()[2]
-        == "Old password: still valid, but not used recently"
-    )
+    assert run(node, "--user=root:top user get carol")[1].splitlines()[2] == "Old password: not used lately"
     for password in ("old", "new"):
         assert run(node, f"--user=carol:{password} get app/1")[0] == 0
     output = run(node, "--user=root:top user get carol")[1].splitlines()[2]
@@ -242,7 +239,7 @@ def test_a_password_changes_without_a_gap(node: NodeProcess) -> None:
     with coord.connect_sync(node.endpoint, user="carol", password="old", name="app") as late:
         late.put("app/2", b"x")
         assert "app from 127.0.0.1 at n1;" in run(node, "--user=root:top user get carol")[1]
-    assert run(node, "--user=root:top user passwd carol --end-old") == (0, "Old password revoked\n")
+    assert run(node, "--user=root:top user passwd carol --end-old") == (0, "Old password ended\n")
     assert run(node, "--user=carol:old get app/1")[0] == 2
     assert run(node, "--user=carol:new get app/1")[0] == 0
 

@@ -166,7 +166,7 @@ def test_release_0_5_refuses_each_new_directory_until_the_data_is_moved(tmp_path
         ):
             prepared(path, *own, *flags)
             assert node.spawn(f"--data-dir={path}", *flags).wait(START_TIMEOUT_S) == 1
-            assert f"{path} contains etcd's data" in node.log_path.read_text()
+            assert f"{path} holds the data of etcd" in node.log_path.read_text()
         move_to_top(node.data)
         node.start()
         with client_of(node) as client:

@@ -188,7 +188,10 @@ def test_a_lost_answer_doubles_nothing(two: Two, make: Make, monkeypatch: pytest
     finally:
         begin(make("next"))
         thread.join()
-    assert ended == ["another mirror has taken over these keys, or the key that records this mirror's progress"]
+    assert ended == [
+        "another mirror has taken over these keys, or the key that records this mirror's progress was deleted from the "
+        "target, so this mirror has stopped"
+    ]
     versions = [{key: pair["version"] for key, pair in side.pairs().items()} for side in two]
     assert versions[0] == versions[1]
 

@@ -83,7 +83,7 @@ async def test_a_broken_lock_of_another_is_not_named(cluster, root, client):
         await trio.sleep(1)
     (summary,), _ = await told(client)
     broken = re.findall(r"lost the lock (\S+): admin \(user root\) at admin broke the lock (.*?) with", summary)
-    assert broken == [("app/beside", "(name hidden)"), ("app/own", "app/own")]
+    assert broken == [("app/beside", "(of others)"), ("app/own", "app/own")]
 
 
 @scene("ann")

@@ -128,7 +128,7 @@ class DiskHealth(Part):
         writes = (
             ("log", self.log_writer().writing_for_s),
             ("store", self.flush_worker.busy_for_s),
-            ("next log segment", self.prepare_worker.busy_for_s),
+            ("next segment", self.prepare_worker.busy_for_s),
             ("data directory", self.directory_worker.busy_for_s),
         )
         return [write for write in writes if write[1] >= DISK_STUCK_S]

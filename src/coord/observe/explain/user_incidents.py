@@ -28,7 +28,7 @@ _RULES: Final = (
     quotas.exceeded_quotas,
     user_limits.limited_users,
 )
-_HIDDEN: Final = "(name hidden)"
+_HIDDEN: Final = "(of others)"
 
 
 @frozen

@@ -177,7 +177,7 @@ def test_status_shows_members_that_are_down_by_their_last_name_and_needs_no_quor
         for listener in fake.listeners[:2]:
             listener.start()
     down, _, alone, _, step = output.splitlines()
-    assert down.startswith(f"n1, 7, {fake.listeners[0].endpoint}, down, its node to start: ")
+    assert down.startswith(f"n1, 7, {fake.listeners[0].endpoint}, down, its start: ")
     assert alone.endswith(f", {__version__}, a leader")
     assert (status, step.startswith("next: start n1, which does not answer at ")) == (1, True)
 
@@ -391,7 +391,7 @@ def test_a_member_that_cannot_record_the_cluster_version_is_named(fake: FakeClus
         fake.set_version(version)
         lose(fake, "n2", versions=[version, 2, noted, -1])
         status, output, _ = fake.coord(f"status {flags}")
-        assert output.splitlines()[1].endswith(f", free disk space, to record cluster version {version}")
+        assert output.splitlines()[1].endswith(f", space on its disk, to note cluster version {version}")
         assert (status, output.splitlines()[-1]) == (
             1,
             f"next: free space on the disk of n2, outside the data directory: "

@@ -137,7 +137,7 @@ def _password(line: Parsed, settings: Settings) -> None:
         return
     password = "" if ends else new_password(line, name)
     if ends:
-        settings.change_auth(lambda client: client.user_end_old_password(name), "Old password revoked")
+        settings.change_auth(lambda client: client.user_end_old_password(name), "Old password ended")
     else:
         settings.change_auth(lambda client: client.user_password(name, password, keep_old=keeps), "Password updated")
 
@@ -206,7 +206,7 @@ def _get(line: Parsed, settings: Settings) -> None:
         has_old = settings.format == "simple" and _has_old_password(client, name)
     if has_old:
         used = [one.description for one in recent_logins(settings, name)[1] if one.client.is_password_old]
-        show(text_lines([f"Old password: {'; '.join(used) or 'still valid, but not used recently'}"]))
+        show(text_lines([f"Old password: {'; '.join(used) or 'not used lately'}"]))
 
 
 def _has_old_password(client: BlockingClient, name: str) -> bool:

@@ -78,7 +78,7 @@ def waits_for(found: MemberStatus, view: ClusterView, goal: Goal) -> str:
     """Return what a member still needs in this upgrade, such as a release or a leader. Empty if it is done."""
     status = found.status
     if status is None:
-        return f"its node to start: {found.why}"
+        return f"its start: {found.why}"
     if release := needed_by(status, view):
         return f"coord {release}"
     if not status.leader_id:
@@ -86,7 +86,7 @@ def waits_for(found: MemberStatus, view: ClusterView, goal: Goal) -> str:
     if goal.is_below(view.cluster_version):
         return "'coord upgrade lower'"
     if is_version_unrecorded(status, view):
-        return f"free disk space, to record cluster version {view.cluster_version}"
+        return f"space on its disk, to note cluster version {view.cluster_version}"
     if not goal.is_met_by(status):
         return f"coord {goal.release}"
     if status.known_version > view.cluster_version:
