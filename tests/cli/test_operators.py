@@ -177,7 +177,7 @@ def test_without_a_terminal_the_password_is_read_once_or_missed_in_words(secured
         for typed in (b" secret \n", b"")
     )
     assert given.returncode == 0, given.stderr
-    assert missing.stderr.startswith(b"Error: there is no terminal")
+    assert missing.stderr.startswith(b"Error: cannot read the password: there is no terminal")
 
 
 @pytest.mark.slow
