@@ -118,7 +118,7 @@ def test_a_break_ends_only_the_session_that_was_shown_and_a_timeout_names_the_ho
         first = await queue(ann, "job")
         _ = await queue(bob, "job")
         async with bob.session() as session:
-            with pytest.raises(LockTimeout, match=f"{first} has it; its holder is ann"):
+            with pytest.raises(LockTimeout, match=f"held under the key {first}; its holder is ann"):
                 async with session.lock("job", wait=0):
                     pytest.fail("ann holds it")
         [shown] = (await ann.locks()).locks[0].holders

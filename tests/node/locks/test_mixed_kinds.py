@@ -51,7 +51,7 @@ def test_a_later_kind_waits_until_the_earlier_one_is_released(name):
                     await hold(KINDS[second](other, name, wait=0), 0)
                 continue
             async with trio.open_nursery() as nursery, KINDS[first](one, name):
-                with pytest.raises(LockTaken, match=r"has it.*; its holder is"):
+                with pytest.raises(LockTaken, match=r"it is held .*; its holder is"):
                     await hold(KINDS[second](other, name, wait=0), 0)
                 nursery.start_soon(hold, KINDS[second](other, name, wait=5), 0)
                 await trio.sleep(0.5)

@@ -444,7 +444,7 @@ def test_a_full_disk_keeps_a_restarted_member_out_and_stops_no_node() -> None:
         await trio.sleep(5)
         third = cluster.nodes["n3"].member_id
         assert not any(cluster.nodes[name].peers.is_linked(third) for name in ("n1", "n2"))
-        assert "free space" in cluster.hosts["n3"].log.of("peer.link.refused")[0]["reason"]
+        assert "free disk space" in cluster.hosts["n3"].log.of("peer.link.refused")[0]["reason"]
         assert await cluster.client("n1").get(b"a") is None
         for name in ("n1", "n2"):
             cluster.hosts[name].disk.capacity_bytes = None
