@@ -48,8 +48,10 @@ def slow_leader(n2_ahead_s: float = 0) -> list[Line]:
 
 
 @pytest.mark.parametrize("stalled", [["n1"], ["n2", "n3"]])
-@pytest.mark.parametrize(("down_s", "is_cause"), [(26, True), (15, False)])
-def test_the_leases_of_a_backup_do_not_age_in_an_outage(stalled: list[str], down_s: float, is_cause: bool) -> None:
+@pytest.mark.parametrize("down_s", [26, 15])
+def test_a_lease_that_expires_after_a_restore_and_an_outage_may_be_newer_than_the_backup(
+    stalled: list[str], down_s: float
+) -> None:
     lines = [
         line(0, "n1", "node.cluster.restored"),
         line(0.1, "n1", "raft.state.restored", voters=sorted({"n1", *stalled})),
@@ -59,7 +61,9 @@ def test_the_leases_of_a_backup_do_not_age_in_an_outage(stalled: list[str], down
         line(31, "n1", "raft.election.won", term=7),
         line(41, "n1", "lease.holder.expired", locks=["a"], counted_from="election", silent_ms=10_000, term=7),
     ]
-    assert ("followed a restore" in explain(lines, lock="a")[-1].summary) == is_cause
+    summary = explain(lines, lock="a")[-1].summary
+    assert "followed a restore" not in summary
+    assert "The cluster was unavailable" in summary
 
 
 @pytest.mark.parametrize(("voters", "woke_s"), [(["n1", "n2", "n3"], 59), (["n1"], 30), (["n1"], 87)])

@@ -164,3 +164,24 @@ def test_a_fault_whose_witness_has_no_later_lines_may_have_been_over(is_cut):
     if is_cut:
         story.names.remove("n2")
     assert ("n3 had a fault around that time" in why_lost(story, 100, 2)) != is_cut
+
+
+def test_a_blackout_after_an_expiry_is_not_its_cause():
+    """The last "still alive" timestamps are older than the expiry, so the blackout seems to begin before it."""
+    story = Story(3)
+    story.say(97, "n1", "raft.election.won", term=2)
+    story.say(101, "n1", "lease.holder.expired", term=2, silent_ms=4000, counted_from="election", **HOLDER)
+    for name in story.names:
+        restart(story, 160, name, 98)
+    story.say(161, "n1", "raft.election.won", term=3)
+    ((_, summary),) = told(story, "lock_lost")
+    assert UNKNOWN in summary
+
+
+@pytest.mark.parametrize(("cut_s", "is_said"), [(97, True), (90, False)])
+def test_a_gap_shortly_before_the_election_may_hide_the_cause(cut_s, is_said):
+    story = Story()
+    story.say(cut_s - 0.1, "n1", "raft.peer.replicating")
+    story.seq["n1"] += 1
+    story.say(cut_s + 0.1, "n1", "raft.peer.replicating")
+    assert ("Log lines of n1 from that time are missing" in why_lost(story, 100, 2)) == is_said

@@ -84,11 +84,11 @@ def test_a_refusal_is_the_cause_only_if_it_names_the_lease(refusal, says):
 
 
 @pytest.mark.parametrize(
-    ("counted_from", "after_s", "is_cause"),
-    [("election", 10, True), ("checkpoint", 18, True), ("election", 22, False), ("renewal", 12, False)],
+    ("counted_from", "term", "is_cause"),
+    [("election", 4, True), ("checkpoint", 4, True), ("checkpoint", 5, False), ("renewal", 4, False)],
 )
-def test_a_restore_is_the_cause_only_for_a_lease_that_may_come_from_the_backup(counted_from, after_s, is_cause):
-    expiry = changed(EXPIRY, counted_from=counted_from, ts=show_time(1e9 + after_s))
+def test_a_restore_is_the_cause_only_for_a_lease_that_the_first_leader_inherited(counted_from, term, is_cause):
+    expiry = changed(EXPIRY, counted_from=counted_from, term=term, ts=show_time(1e9 + 12))
     (summary,), explainer = explained(*RESTORE, expiry, question=Question("lock", "a"))
     assert ("followed a restore" in summary) == is_cause
     assert (UNKNOWN in summary) != is_cause

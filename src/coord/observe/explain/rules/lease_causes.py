@@ -126,8 +126,10 @@ def _lacking_lines(logs: Logs, faults: list[Finding], since_s: float, expiry: Ev
     """Return the voters whose logs do not cover the lease's countdown, and so could hide its cause."""
     leader = expiry.node
     names = [name for name in logs.voters(since_s) - {leader} if not logs.has_logged(name, 0, since_s)]
+    # The cause of an inherited lease's expiry can be what led to the election, such as a restore.
+    first_s = since_s - _ELECTION_S if _is_inherited(expiry) else since_s
     if (
-        not logs.coverage.has_no_gap(leader, since_s, expiry.at_s)
+        not logs.coverage.has_no_gap(leader, first_s, expiry.at_s)
         or (_is_inherited(expiry) and not logs.coverage.is_whole(leader, since_s - 1, expiry.at_s))
         or _follows_gap(logs, faults, expiry)
     ):
@@ -164,6 +166,10 @@ def _outage_s(logs: Logs, fault: Finding, interval: Interval, expiry: Event) -> 
     # the cause of its expiry. Allow some slack, because a renewal that was queued in a socket is counted just after the
     # fault ends.
     if since_s > ended_s + (_ELECTION_S if _is_inherited(expiry) else _QUEUED_S):
+        return 0
+    # A downtime is counted from the last "still alive" timestamp, which can be seconds before the process died. If the
+    # expiry was committed within that margin, the cluster still had a quorum then, and the outage only came afterwards.
+    if fault.kind == "quorum_lost" and expiry.at_s < ended_s and any(one.name == DOWNTIME for one in fault.events):
         return 0
     if fault.kind == "quorum_lost" or (fault.kind == "member_paused" and fault.away >= logs.voters(since_s)):
         return min(ended_s, expiry.at_s) - began_s
@@ -208,19 +214,17 @@ def _follows_gap(logs: Logs, faults: list[Finding], expiry: Event) -> bool:
 
 
 def _restore_before(logs: Logs, expiry: Event) -> Finding | None:
-    """Return the restore finding, if the expired lease probably came from the restored backup.
+    """Return the restore finding, if the logs show that the expired lease came from the restored backup.
 
-    That is assumed if a leader inherited the lease, and the cluster had been up for less than the lease's countdown
-    since the restore.
+    They show that only for a lease that the restored cluster's first leader inherited. A later leader also inherits the
+    leases that were granted since the restore, and no record tells those apart.
     """
     restore = next((one for one in logs.findings if one.kind == RESTORED), None)
     if restore is None or not _is_inherited(expiry):
         return None
-    since_s = silent_since_s(logs, expiry)
-    led_s = next((one.at_s for one in logs.named(*LEADER_KNOWN, since_s=restore.began_s)), restore.began_s)
-    # Subtract the cluster's outages, because leases do not age while it is down.
-    down_s = _held_for_s(_intervals_of(_outages_in(logs, led_s, since_s)), led_s, since_s)
-    return restore if since_s - led_s - down_s < expiry.seconds("silent_ms") else None
+    first = next(iter(logs.named(*LEADER_KNOWN, since_s=restore.began_s)), expiry)
+    is_first = logs.coverage.has_no_gap(restore.events[0].node, restore.began_s, first.at_s)
+    return restore if is_first and first.term == expiry.term else None
 
 
 def _outages_in(logs: Logs, since_s: float, until_s: float) -> list[Finding]:

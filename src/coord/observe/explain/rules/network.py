@@ -220,10 +220,22 @@ def _excludes_pause(logs: Logs, name: str, outage: Outage) -> bool:
     return not own or own[0].at_s < max(first.at_s, last_s - PROMPT_S) or own[0].text("end") == "silent"
 
 
+def _keeps_stalling(logs: Logs, name: str, outage: Outage) -> bool:
+    """Return whether a series of stalls of the member `name` was under way during an outage.
+
+    Only the first stall of a series gets a line, so a short one can hide that the member has hardly run since.
+    """
+    stalls = logs.named(*STALLS, until_s=outage.events[0].at_s)
+    return any(one.node == name and one.line.get("began") and logs.end_of([one]) > outage.began_s for one in stalls)
+
+
 def _ran(logs: Logs, name: str, outage: Outage) -> bool:
     """Return whether a member is known to have run during an outage. Only then can the network be blamed."""
     first = outage.events[0]
     coverage = logs.coverage
+    # Many short stalls can make Raft miss a member, although they are too short to end a connection.
+    if not first.name.startswith("peer.") and _keeps_stalling(logs, name, outage):
+        return False
     if first.node == name:
         return True
     if first.name.startswith("peer.") and _known_until_s(logs, outage) < outage.began_s + ALMOST_TIMEOUT_S:
