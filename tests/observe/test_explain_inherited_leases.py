@@ -185,3 +185,20 @@ def test_a_gap_shortly_before_the_election_may_hide_the_cause(cut_s, is_said):
     story.seq["n1"] += 1
     story.say(cut_s + 0.1, "n1", "raft.peer.replicating")
     assert ("Log lines of n1 from that time are missing" in why_lost(story, 100, 2)) == is_said
+
+
+@pytest.mark.parametrize(("alive_s", "is_blamed"), [(150, True), (158.5, False)])
+def test_a_blackout_is_the_cause_only_if_it_must_have_lasted_half_of_the_ttl(alive_s, is_blamed):
+    story = Story(3)
+    for name in story.names:
+        restart(story, 160, name, alive_s)
+    assert ("The cluster was unavailable" in why_lost(story, 161, 2)) == is_blamed
+
+
+def test_a_restore_after_an_expiry_is_not_its_cause():
+    story = Story()
+    story.say(100, "n1", "raft.election.won", term=2)
+    story.say(104, "n1", "lease.holder.expired", term=2, silent_ms=4000, counted_from="election", **HOLDER)
+    story.say(110, "n1", "node.cluster.restored")
+    ((_, summary),) = told(story, "lock_lost")
+    assert UNKNOWN in summary

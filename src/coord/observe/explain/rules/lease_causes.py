@@ -10,6 +10,7 @@ from functools import partial
 from math import inf
 from typing import Final, NamedTuple
 
+from coord.observe.event_file import ALIVE_S
 from coord.observe.explain.event import DOWNTIME, STARTED, Event
 from coord.observe.explain.facts import NO_QUORUM, Cause, Why
 from coord.observe.explain.logs import Finding, Interval, Logs, joined
@@ -53,10 +54,7 @@ def reason_of_expiry(logs: Logs, expiry: Event, report: Event | None) -> Reason:
     faults = _faults_in(logs, since_s, expiry.at_s)
     may_have_renewed, outage, outage_s = _outage_before(logs, expiry, faults)
     if outage is not None and not may_have_renewed:
-        # The outage is measured from the process's last "still alive" timestamp, which is earlier than its death. So
-        # the duration is an upper bound.
-        is_upper_bound = any(one.name == DOWNTIME for one in outage.events)
-        return Reason(Cause(why=Why.OUTAGE, outage_s=outage_s, is_upper_bound=is_upper_bound), outage)
+        return Reason(Cause(why=Why.OUTAGE, outage_s=outage_s, is_upper_bound=_is_upper_bound(outage)), outage)
     if report and (lost_quorum := _lost_quorum_behind(logs, report)):
         return Reason(Cause(why=Why.OUTAGE, detail=NO_QUORUM), lost_quorum)
     # A holder that reports `ended` has only found its lease gone, which does not say why.
@@ -101,20 +99,30 @@ def _has_lasted(logs: Logs, fault: Finding, until_s: float) -> bool:
     return any(one.at_s >= until_s - _ELECTION_S for one in fault.events) or logs.would_show_end(fault, until_s)
 
 
+def _is_upper_bound(fault: Finding) -> bool:
+    """Return whether a fault is counted from a process's last "still alive" timestamp, which precedes its death."""
+    return any(one.name == DOWNTIME for one in fault.events)
+
+
 def _members_of(faults: list[Finding]) -> tuple[str, ...]:
     return tuple(sorted({name for one in faults for name in one.away}))
 
 
 def _outage_before(logs: Logs, expiry: Event, faults: list[Finding]) -> tuple[bool, Finding | None, float]:
-    """Find an outage that may have cost the lease. Return whether a leader has served since, the fault, and its length.
+    """Find an outage that may have cost the lease. Return whether that is in doubt, the fault, and its length.
 
     Leases do not age during a cluster outage. But a client that reaches no leader for half of its TTL may give up its
-    session, so an outage that long is taken as the cause.
+    session, so an outage that long is taken as the cause. That is in doubt if a leader has served since, or if the
+    length is only an upper bound, and the real outage may have been shorter than half of the TTL.
     """
     since_s = silent_since_s(logs, expiry)
     half_s = (expiry.number("ttl_s") or expiry.seconds("silent_ms")) / 2
+
+    def may_have_renewed(fault: Finding, ended_s: float, outage_s: float) -> bool:
+        return _was_led_since(logs, ended_s, expiry) or (_is_upper_bound(fault) and outage_s - ALIVE_S < half_s)
+
     outages = [
-        (_was_led_since(logs, interval.ended_s, expiry), one, outage_s)
+        (may_have_renewed(one, interval.ended_s, outage_s), one, outage_s)
         for one in faults
         for interval in one.intervals
         if interval.began_s <= since_s + half_s and (outage_s := _outage_s(logs, one, interval, expiry)) >= half_s
@@ -167,9 +175,8 @@ def _outage_s(logs: Logs, fault: Finding, interval: Interval, expiry: Event) -> 
     # fault ends.
     if since_s > ended_s + (_ELECTION_S if _is_inherited(expiry) else _QUEUED_S):
         return 0
-    # A downtime is counted from the last "still alive" timestamp, which can be seconds before the process died. If the
-    # expiry was committed within that margin, the cluster still had a quorum then, and the outage only came afterwards.
-    if fault.kind == "quorum_lost" and expiry.at_s < ended_s and any(one.name == DOWNTIME for one in fault.events):
+    # The expiry was committed, so the cluster still had a quorum then. The real outage only came afterwards.
+    if fault.kind == "quorum_lost" and _is_upper_bound(fault) and expiry.at_s < ended_s:
         return 0
     if fault.kind == "quorum_lost" or (fault.kind == "member_paused" and fault.away >= logs.voters(since_s)):
         return min(ended_s, expiry.at_s) - began_s
@@ -220,7 +227,7 @@ def _restore_before(logs: Logs, expiry: Event) -> Finding | None:
     leases that were granted since the restore, and no record tells those apart.
     """
     restore = next((one for one in logs.findings if one.kind == RESTORED), None)
-    if restore is None or not _is_inherited(expiry):
+    if restore is None or restore.began_s > expiry.at_s or not _is_inherited(expiry):
         return None
     first = next(iter(logs.named(*LEADER_KNOWN, since_s=restore.began_s)), expiry)
     is_first = logs.coverage.has_no_gap(restore.events[0].node, restore.began_s, first.at_s)
