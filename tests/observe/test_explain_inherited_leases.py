@@ -202,3 +202,11 @@ def test_a_restore_after_an_expiry_is_not_its_cause():
     story.say(110, "n1", "node.cluster.restored")
     ((_, summary),) = told(story, "lock_lost")
     assert UNKNOWN in summary
+
+
+@pytest.mark.parametrize("has_gap", [True, False])
+def test_a_gap_after_a_restore_may_hide_its_first_leader(has_gap):
+    story = Story()
+    story.say(90, "n1", "node.cluster.restored")
+    story.seq["n1"] += has_gap
+    assert ("followed a restore" in why_lost(story, 100, 3)) != has_gap
