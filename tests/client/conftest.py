@@ -34,7 +34,7 @@ OF_PROGRAMS = {
 
 
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
-    if metafunc.module.__name__.endswith("test_asyncio"):
+    if metafunc.module.__name__.endswith(("test_asyncio", "test_eager_tasks")):
         metafunc.parametrize("_event_loop", ["asyncio"], indirect=True)
     if metafunc.module.__name__.rpartition(".")[2] in ON_ALL:
         loops = ["trio"] if metafunc.function.__name__ in OF_TRIO else ["trio", "asyncio", "threads"]

@@ -13,6 +13,7 @@ from coord.runtime.loop import Loop
 from coord.runtime.on_asyncio.files import AsyncioPoller, notify_closing, wait_readable, wait_writable
 from coord.runtime.on_asyncio.nursery import Nursery, is_cancelled
 from coord.runtime.on_asyncio.scopes import Scope, current_task, forget, is_cancel_pending, wait, wake
+from coord.runtime.on_asyncio.tasks import start_task
 from coord.runtime.primitives import (
     ABORT_FAILED,
     ABORT_SUCCEEDED,
@@ -105,7 +106,7 @@ def now() -> float:
 
 def spawn(function: Callable[..., Coroutine[Any, Any, object]], *args: Any, name: str | None = None) -> None:
     """Start a task in the background."""
-    task = asyncio.get_running_loop().create_task(function(*args), name=name)
+    task = start_task(function, *args, name=name)
     # Suppress asyncio's warning "Task was destroyed but it is pending". A background task may outlive its client by a
     # moment, so an application that closes its loop by hand at that point has done nothing wrong.
     task._log_destroy_pending = False  # type: ignore[attr-defined]  # asyncio has no public way

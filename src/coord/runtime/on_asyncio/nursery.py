@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import asyncio
 from asyncio import CancelledError, Task
-from collections.abc import Awaitable, Callable, Coroutine
-from inspect import CORO_CREATED, getcoroutinestate, iscoroutine
+from collections.abc import Awaitable, Callable
 from types import TracebackType
-from typing import Any, Final, Self, cast
+from typing import Any, Final, Self
 
 from coord.runtime.on_asyncio.scopes import Scope, current_task, delivered_to, wait, wake
+from coord.runtime.on_asyncio.tasks import has_started, start_task
 from coord.runtime.primitives import abort_at_once
 
 
@@ -63,7 +63,7 @@ class _NurseryScope(Scope):
         """
         self._has_cancelled_tasks = True
         for task in self.tasks:
-            if _has_started(task):
+            if has_started(task):
                 task.cancel()
             else:
                 task.get_loop().call_soon(task.cancel)
@@ -87,11 +87,6 @@ def is_cancelled() -> bool:
     return task.cancelling() > 0
 
 
-def _has_started(task: Task[Any]) -> bool:
-    coroutine = task.get_coro()  # None if an eager task has already finished
-    return not iscoroutine(coroutine) or getcoroutinestate(coroutine) != CORO_CREATED
-
-
 class Nursery:
     """A group of tasks, as in Trio. Its `async with` block does not exit until all its tasks have ended."""
 
@@ -108,15 +103,14 @@ class Nursery:
 
     def start_soon(self, function: Callable[..., Awaitable[object]], /, *args: Any) -> None:
         """Start a task."""
-        loop = asyncio.get_running_loop()
-        task = loop.create_task(cast("Coroutine[Any, Any, object]", function(*args)))
+        task = start_task(function, *args)
         self.cancel_scope.tasks.add(task)
         _scope_of[task] = self.cancel_scope
         task.add_done_callback(self._ended)
         if self.cancel_scope.cancel_called:
             # The nursery is already cancelled. Cancel the new task through `call_soon`, so that it first runs up to its
             # first wait, and its cleanup code can run.
-            loop.call_soon(task.cancel)
+            task.get_loop().call_soon(task.cancel)
 
     def _ended(self, task: Task[Any]) -> None:
         self.cancel_scope.tasks.discard(task)
