@@ -8,7 +8,9 @@ import pytest
 import trio
 
 from coord.client.fence import KeyFence
+from coord.client.updates import increments
 from coord.client.updates.counter_values import DIGITS_MAX
+from coord.client.updates.turns import Lines
 from coord.errors import ConnectionFailed, DeadlineExceeded, FenceLost, OutcomeUnknown, PermissionDenied
 from tests.client.recipes.async_rig import ONE
 from tests.client.updates.rig import add_one, before_write, delay, gather, is_tidy, scenario
@@ -220,3 +222,29 @@ async def test_each_caller_of_a_failed_write_gets_an_error_of_its_own(node, netw
     node.refusals = [PermissionDenied("etcdserver: permission denied")]
     first, second = await gather(*[partial(client.increment, "n")] * 2)
     assert (type(first), type(second), first is second) == (PermissionDenied, PermissionDenied, False)
+
+
+@scenario()
+async def test_an_unexpected_exception_in_the_shared_task_fails_only_the_waiting_calls(node, network, client):
+    bug = ZeroDivisionError()
+
+    async def broken(*_):
+        await trio.sleep(1)
+        raise bug
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(increments, "await_turn", broken)
+        patch.setattr(Lines, "leave", lambda *_: None)
+        assert await gather(*[partial(client.increment, "n")] * 3) == [bug] * 3
+    assert is_tidy(client)
+    assert await client.increment("n") == 1
+
+
+def test_an_unexpected_exception_that_no_call_waits_for_is_logged(monkeypatch, caplog):
+    @scenario(versions=[7])
+    async def play(node, network, client):
+        assert await client.increment("n") == 1
+
+    monkeypatch.setattr(Lines, "leave", lambda *_: 1 / 0)
+    play()
+    assert [record.exc_info[0] for record in caplog.records if record.exc_info] == [ZeroDivisionError]
