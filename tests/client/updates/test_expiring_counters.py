@@ -131,3 +131,13 @@ async def test_a_bad_ttl_is_refused_before_anything_is_sent(node, network, clien
         with pytest.raises(error, match=r"(?i)ttl"):
             await client.increment("n", ttl=ttl)
     assert client.counters.calls == 0
+
+
+@scenario()
+async def test_a_put_takes_the_expiry_away_until_the_key_is_deleted(node, network, client):
+    await client.increment("n", ttl=60)
+    await client.put("n", b"0")
+    assert (await client.increment("n", ttl=60), (await client.get("n")).lease) == (1, 0)
+    await client.delete("n")
+    await client.increment("n", ttl=60)
+    assert (await client.get("n")).lease
