@@ -158,8 +158,8 @@ _CONNECTION_HINTS: Final[Mapping[ConnectionCause, str]] = {
 """The hint for each cause of a failed connection. If endpoints failed for different causes, the first match here is
 used, because these causes do not go away by themselves."""
 _ABSENT_HINT: Final = (
-    "is a node running at that address? Start one with 'coord serve', or specify other nodes with --endpoints or "
-    "COORD_PROFILE"
+    "is a node running at that address? Start one with 'coord serve', or specify other nodes with --endpoints, "
+    "COORD_ENDPOINTS or COORD_PROFILE"
 )
 
 

@@ -53,11 +53,24 @@ def test_an_endpoint_is_written_in_any_of_these_ways(text: str, expected: Endpoi
         "[::1",
         "[::1]80",
         "ftp://n1",
-        "n1/path",
+        "/path",
+        "n1:/path",
     ],
 )
 def test_a_malformed_endpoint_is_refused_with_its_text(text: str) -> None:
     with pytest.raises(ValueError, match="endpoint"):
+        parse_endpoint(text)
+
+
+@pytest.mark.parametrize("text", ["n1/coord", "n1:80/coord/", "https://n1/a:b", "ws://[::1]:80/infra/coord"])
+def test_an_endpoint_with_a_path_is_told_what_a_gateway_needs(text: str) -> None:
+    with pytest.raises(ValueError, match="cannot have a path; a gateway needs a name or a port of its own for coord"):
+        parse_endpoint(text)
+
+
+@pytest.mark.parametrize("text", ["/run/coord.sock", "unix:/run/coord.sock"])
+def test_a_file_is_not_taken_for_a_gateway(text: str) -> None:
+    with pytest.raises(ValueError, match="expected host:port"):
         parse_endpoint(text)
 
 
@@ -121,6 +134,14 @@ def test_the_leader_is_tried_first_unless_something_just_failed() -> None:
     assert rotation.endpoints[1] not in {rotation.next_endpoint({rotation.endpoints[1]}) for _ in range(9)}
     # The connection to the leader broke, so the leader is probably dead and loses its preference.
     rotation.failed(rotation.endpoints[1], "reset")
+    assert {rotation.next_endpoint() for _ in range(9)} == set(rotation.endpoints)
+
+
+def test_the_last_leader_is_not_preferred_while_dials_find_isolated_members() -> None:
+    rotation = a_rotation()
+    rotation.reached(rotation.endpoints[1], 2)
+    rotation.leader_id = 2
+    rotation.isolated_in_row = 1
     assert {rotation.next_endpoint() for _ in range(9)} == set(rotation.endpoints)
 
 

@@ -11,6 +11,7 @@ import trio
 import coord
 from coord.client.connection.endpoints import ENDPOINTS_DEFAULT, Rotation, parse_endpoints
 from coord.errors import ConnectionCause, InvalidArgument, Kind
+from coord.tools.errors import describe_error
 from tests.cli.runners import node
 
 
@@ -33,6 +34,19 @@ def test_only_what_a_profile_mends_names_it(endpoint: str, cause: ConnectionCaus
     assert tells(lacks_profile=True, was_reached=False) == is_told
     assert not tells(lacks_profile=True, was_reached=True)
     assert not tells(lacks_profile=False, was_reached=False)
+
+
+@pytest.mark.parametrize("endpoint", [ENDPOINTS_DEFAULT, "n1:1"])
+def test_only_the_default_endpoint_gets_the_advice_to_list_the_nodes(endpoint: str) -> None:
+    rotation = Rotation(parse_endpoints(endpoint), Random(), lacks_profile=True)
+    rotation.failed(rotation.endpoints[0], "no", ConnectionCause.TLS_REQUIRED)
+    assert ("COORD_ENDPOINTS" in str(rotation.error("failed"))) == (endpoint == ENDPOINTS_DEFAULT)
+
+
+def test_the_command_names_both_variables_when_no_node_answers() -> None:
+    rotation = Rotation(parse_endpoints(ENDPOINTS_DEFAULT), Random())
+    rotation.failed(rotation.endpoints[0], "no")
+    assert "COORD_ENDPOINTS or COORD_PROFILE" in describe_error(rotation.error("failed"))[1]
 
 
 @pytest.mark.slow
