@@ -29,7 +29,7 @@ from typing import Final, Protocol
 
 from coord import matched_texts
 from coord.errors import DataDirBusyError, DataDirError, DiskError, DiskFullError
-from coord.helpers.ownership import give_to_owner, giving_to, new_owner
+from coord.helpers.ownership import give_to_owner, giving_to, new_owner, node_owner
 from coord.limits import MIB
 from coord.reasons import Reason, ReasonCode
 
@@ -189,8 +189,11 @@ def remove_if_there(disk: Disk, path: Path) -> None:
 
 
 @contextmanager
-def creating_for_owner(directory: Path) -> Iterator[None]:
-    """If this runs as root, give each file and directory that the block creates to the owner of `directory`.
+def creating_for_owner(data: Path, home: Path | None = None, *, is_required: bool = False) -> Iterator[None]:
+    """If this runs as root, give each file and directory that the block creates to the node's user.
+
+    `data` is the node's data directory, and `home` is its `--dir`, if any. If the system refuses to change an owner,
+    that is an error only with `is_required`.
 
     Root often runs a restore or a recovery for a node that runs as another user. Changing the owners at the end is not
     enough: the command can be cut off before that, and the node then starts with files that it cannot read.
@@ -198,11 +201,12 @@ def creating_for_owner(directory: Path) -> Iterator[None]:
     if os.geteuid() != 0:
         yield
         return
+    directory = home or data
     try:
-        status = directory.stat()
+        owner = node_owner(directory, data / "store")
     except OSError as error:
         raise disk_error("look for", directory, error) from error
-    with giving_to(status.st_uid, status.st_gid):
+    with giving_to(owner._replace(is_required=is_required)):
         yield
 
 
@@ -471,10 +475,11 @@ class RealLock:
 
 
 def open_descriptor(path: Path, flags: int) -> int:
-    """Open a file with `os.open`. If `flags` may create the file, also `give_to_owner`. Raises `OSError`."""
+    """Open a file with `os.open`. If that creates the file, also `give_to_owner`. Raises `OSError`."""
+    is_given = flags & os.O_CREAT and new_owner() is not None and not os.path.lexists(path)
     descriptor = os.open(path, flags, FILE_MODE)
     try:
-        if flags & os.O_CREAT:
+        if is_given:
             give_to_owner(path)
     except BaseException:
         os.close(descriptor)

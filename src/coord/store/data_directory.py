@@ -442,7 +442,7 @@ def finish_lineage(disk: Disk, path: Path, log: Path, member: int) -> None:
     try:
         first_index = read_lineage(disk, path / (LINEAGE_NAME + _PART)).first_index
     except NodeError:
-        # A recovery hands the file to the directory's owner and syncs it before it commits. So a file that is torn, or
+        # A recovery hands the file to the node's user and syncs it before it commits. So a file that is torn, or
         # that only root may read, belongs to no committed recovery, and must not keep the node from starting.
         return
     # A node that dies while it saves its lineage leaves a file of the same name. Only a recovery changes `first_index`.

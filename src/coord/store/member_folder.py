@@ -16,6 +16,7 @@ from typing import Final
 from coord.config.etcd.data_directory import GUARD_NAME, MEMBER_DATA
 from coord.disk import Disk
 from coord.errors import NodeError
+from coord.helpers.ownership import ROOT
 from coord.store.data_directory import (
     EVENTS_NAME,
     IDENTITY_NAME,
@@ -125,5 +126,7 @@ def guard_log(disk: Disk, log: Path) -> None:
 def _inherit_owner(path: Path) -> None:
     """Give `path` to the owner of its parent directory, because root often runs a restore for another user."""
     owner = path.parent.stat()
+    if path.lstat().st_uid not in (ROOT, owner.st_uid):  # as on a mount that squashes root
+        return
     with suppress(OSError):  # only root may change owners, and some containers forbid even that
         os.chown(path, owner.st_uid, owner.st_gid, follow_symlinks=False)

@@ -15,17 +15,15 @@ from coord.cli.commands.backups.snapshot import restore
 from coord.cli.flags import parse
 from coord.disk import RealDisk, creating_for_owner
 from coord.errors import DataDirError
-from coord.helpers.ownership import give_to_owner, giving_to
 from coord.store.data_directory import LINEAGE_NAME, LOCK_NAME, write_lineage
 from coord.store.lineage import Lineage
 from coord.store.lmdb.lock_file import with_private_table
 from coord.store.offline import resume
 
 from .directories import make_directory
+from .owners import NODE_USER
 from .test_recover import recovered
 from .test_restore import make_snapshot, restored
-
-NODE_USER = 65534
 
 
 @pytest.fixture
@@ -139,20 +137,6 @@ def test_what_was_there_before_stays_roots(tmp_path: Path, watch: Callable[[Path
     assert [(tmp_path / name).stat().st_uid for name in ("file", "directory")] == [0, 0]
 
 
-def test_a_link_is_given_away_and_not_its_target(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    def chown(path: Path, *_: int, follow_symlinks: bool = True) -> None:
-        given.append(path.stat(follow_symlinks=follow_symlinks).st_ino)
-
-    given: list[int] = []
-    link = tmp_path / "link"
-    (tmp_path / "target").touch()
-    link.symlink_to("target")
-    monkeypatch.setattr(os, "chown", chown)
-    with giving_to(os.getuid() + 1, os.getgid()):
-        give_to_owner(link)
-    assert given == [link.lstat().st_ino]
-
-
 def test_a_table_of_readers_on_the_disk_is_given_away_before_lmdb_opens_it(
     tmp_path: Path, watch: Callable[[Path], list[set[str]]], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -167,13 +151,13 @@ def test_the_work_directory_of_a_replay_is_given_away_only_in_the_nodes_director
     tmp_path: Path, watch: Callable[[Path], list[set[str]]], monkeypatch: pytest.MonkeyPatch, place: str, owner: int
 ) -> None:
     def replay(*arguments: object) -> SimpleNamespace:
-        [work] = path.parent.iterdir()
+        [work] = path.parent.glob(".*")
         owners.extend(one.stat().st_uid for one in (work, *work.iterdir()))
         return SimpleNamespace(time_ms=0, is_within_import=False, damage="", file=work / "lock")
 
     owners: list[int] = []
     path = tmp_path / place
-    path.parent.mkdir()
+    path.mkdir(parents=True)
     watch(tmp_path)
     monkeypatch.setattr(restore, "replay", replay)
     with restore.replayed(parse([f"--archive={tmp_path}"], restore.FILE_FLAGS), bytes, "backup", path):

@@ -9,24 +9,29 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
+from pathlib import Path
 
 from attrs import evolve
 
-from coord.disk import Disk, creating_for_owner
+from coord.disk import Disk, create_for_owner, creating_for_owner, remove_if_there
 from coord.errors import DataDirError
+from coord.helpers.ownership import hand_over, new_owner, node_owner
 from coord.protocol.entries import Member, Membership
 from coord.raft.types import HardState
 from coord.store.data_directory import (
     LINEAGE_NAME,
     LOG_NAME,
+    OWN_NAMES,
+    STORE_NAME,
     finish_lineage,
     read_lineage,
     stage_lineage,
     switch_lineage,
 )
+from coord.store.lmdb.lock_file import TEMPORARY
 from coord.store.offline.policy import BY_HAND, Policy
 from coord.store.offline.reader import OfflineMember
-from coord.store.offline.restore import NewClusterWriter, chown_to_owner
+from coord.store.offline.restore import NewClusterWriter
 from coord.store.snapshot.file import copy_pairs
 from coord.wal.batch import SnapshotMark
 from coord.wal.recovery import recover as recover_log
@@ -39,6 +44,17 @@ def check_recoverable(survivor: OfflineMember) -> None:
             f"{survivor.path} belongs to a member that was removed from its cluster: use the data directory of a "
             "different member"
         )
+
+
+def check_can_hand_over(disk: Disk, path: Path) -> None:
+    """Raise `DiskError` if root may not give new files in the data directory `path` to the node's user."""
+    trial = path / STORE_NAME / f"{TEMPORARY}.owner"
+    with creating_for_owner(path, is_required=True):
+        remove_if_there(disk, trial)
+        try:
+            create_for_owner(trial)
+        finally:
+            remove_if_there(disk, trial)
 
 
 def force_new_cluster(
@@ -57,7 +73,8 @@ def force_new_cluster(
     to the old cluster, unless the log record that commits the recovery was already written.
     """
     check_recoverable(survivor)
-    with creating_for_owner(survivor.path):
+    # S49: a node ignores a staged lineage that it may not read, so a recovery that cannot hand it over must not commit.
+    with creating_for_owner(survivor.path, is_required=True):
         finish_lineage(disk, survivor.path, survivor.path / LOG_NAME, survivor.identity.member)
         lineage = read_lineage(disk, survivor.path / LINEAGE_NAME)
         survivor.engine.finish_install()
@@ -80,7 +97,7 @@ def force_new_cluster(
             if (spare := wal.prepare_job()) is not None:
                 spare.run()
             # The next step commits the recovery. From then on, the node must also be able to read the older files.
-            chown_to_owner(survivor.path)
+            _hand_over_existing(survivor.path)
             state = HardState(max(log.hard_state.term, term), log.hard_state.vote, index)
             wal.plan((), state, SnapshotMark(index, term, b"")).run()
         finally:
@@ -88,6 +105,18 @@ def force_new_cluster(
         survivor.engine.install()
         switch_lineage(disk, survivor.path)
     return writer.revision, writer.notes
+
+
+def _hand_over_existing(path: Path) -> None:
+    """Give the member's files in the data directory `path` to the node's user, whoever owns them. Raises `OSError`."""
+    if (owner := new_owner()) is None:
+        return
+    # With `--dir`, the data directory itself may be a copy that root has made. The top of a volume keeps its owner.
+    if node_owner(path, path / STORE_NAME).user != owner.user:
+        hand_over(path, owner)
+    for own in (one for one in path.iterdir() if one.name in OWN_NAMES or one.stem == LINEAGE_NAME):
+        for each in (own, *(() if own.is_symlink() else own.rglob("*"))):
+            hand_over(each, owner)
 
 
 def _membership(survivor: OfflineMember, keeps_others: bool, on_this_host: Callable[[Member], Member]) -> Membership:

@@ -7,7 +7,6 @@ subdirectory also works if the data directory is a mount point, or its parent is
 
 from __future__ import annotations
 
-import os
 import shutil
 import time
 from collections.abc import Callable, Sequence
@@ -32,7 +31,6 @@ from coord.store.data_directory import (
     LINEAGE_NAME,
     LOCK_NAME,
     LOG_NAME,
-    OWN_NAMES,
     RESTORED_PART,
     STORE_NAME,
     DataDirectory,
@@ -218,6 +216,7 @@ def restore(
     check_free(disk, path, ignores_others=ignores_others)
     is_new = not disk.exists(path)
     if is_new:
+        # The owner of the parent does not get the new directory, because that user may have no right to the data.
         disk.make_directory(path)
         disk.sync_directory(path.parent)
     part = path / RESTORED_PART
@@ -312,16 +311,3 @@ def _fill(
     directory.decide(JoinMode.BOOTSTRAPPED)
     directory.need(writer.version)
     return contents, writer
-
-
-def chown_to_owner(path: Path) -> None:
-    """If this runs as root, make the owner of the directory `path` the owner of the member's files in it.
-
-    This is for files that exist already, such as those that root has copied there. New files get their owner from
-    `creating_for_owner`.
-    """
-    owner = path.stat()
-    if os.geteuid() == 0:
-        for own in (one for one in path.iterdir() if one.name in OWN_NAMES):
-            for each in (own, *(() if own.is_symlink() else own.rglob("*"))):
-                os.chown(each, owner.st_uid, owner.st_gid, follow_symlinks=False)

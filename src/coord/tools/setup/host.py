@@ -184,11 +184,11 @@ class Host:
         return self.systemd.owner() if self.systemd else (-1, -1)
 
     def keeping_owner(self) -> AbstractContextManager[None]:
-        """Return a context in which root's new files go to the owner of `--dir`, also those of the node that it runs.
+        """Return a context in which root's new files go to the node's user, also those of the node that it runs.
 
         With systemd, the node runs as its own user, and the settings and the CA stay root's.
         """
-        return nullcontext() if self.systemd else creating_for_owner(self.layout.home)
+        return nullcontext() if self.systemd else creating_for_owner(Path(self.config.data_dir), self.layout.home)
 
     @property
     def url(self) -> Url:

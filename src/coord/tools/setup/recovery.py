@@ -18,6 +18,7 @@ from coord.helpers.members_file import MemberUrls, read_members
 from coord.protocol.entries import Member
 from coord.protocol.invites import Token
 from coord.store.offline.reader import OfflineMember, open_member
+from coord.store.offline.recover import check_can_hand_over
 from coord.tools.certs.cluster_ca import fingerprint_of
 from coord.tools.errors import CommandError
 from coord.tools.recovery_check import TO_GIVE_UP
@@ -128,6 +129,9 @@ class Recovery(Host):
                 self.say(f"{self.config.name} was already recovered, so its data is left unchanged")
                 return
             confirm(survivor)
+            # If the recovery failed for this reason only later, the progress file would already be root's, and the
+            # node's user could no longer start the old member.
+            check_can_hand_over(RealDisk(), survivor.path)
             machine = survivor.machine
             # Save the names of the lost members first. The new cluster does not list them, so a rerun could not find
             # them out.

@@ -2,68 +2,57 @@
 
 from __future__ import annotations
 
-import os
 import shutil
-import stat
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
-from attrs import define, field
 
 from coord.cli.commands.nodes.serve import make_certificate
 from coord.cli.main import main
 from coord.config import ServeConfig
 from coord.disk import RealDisk
 from coord.helpers.atomic_file import write_atomically
+from coord.store.data_directory import write_lineage
+from coord.store.lineage import Lineage
 from coord.tools.setup import steps
 from coord.tools.setup.host import Host
-from tests.cli.commands.hosts.test_init_from import HOME, backup, init, starts  # noqa: F401
+from tests.cli.commands.backups.test_recover import Terminal
+from tests.cli.commands.hosts.test_init_from import HOME, Capture, backup, init, starts  # noqa: F401
 from tests.store.offline.directories import make_directory
-from tests.store.offline.test_owner import NODE_USER
+from tests.store.offline.owners import NODE_USER, OTHER_USER, Owners, owners, users_in  # noqa: F401
 
+RECOVER = ["recover", f"--dir={HOME}", "--yes"]
 NODE_FILES = {"data/certificates", "data/certificates/node.crt", "data/certificates/node.key", "data/note", "data/raw"}
 
 
-@define
-class Owners:
-    """Simulates root and the owners of files, so that any user can run the tests.
+@pytest.fixture
+def become_root(owners: Owners) -> Callable[[], None]:  # noqa: F811
+    """Return a function that gives `HOME` and its contents to the node's user, and then makes this process root."""
 
-    Files are known by inode, to survive renames. Each is kept open, so that no later file can get the same inode.
-    """
+    def begin() -> None:
+        owners.give_all(HOME)
+        owners.become_root()
 
-    given: dict[int, int] = field(factory=dict)
-
-    def give(self, path: Path, user: int = NODE_USER, *_: int, **__: bool) -> None:
-        assert user == NODE_USER
-        if (inode := os.lstat(path).st_ino) not in self.given:
-            # Closing a descriptor would release this process's record locks, so none is closed before the test ends.
-            self.given[inode] = os.open(path, os.O_RDONLY)
-
-    def status_of(self, path: Path, **options: bool) -> os.stat_result:
-        found = os.stat(path, **options)  # noqa: PTH116  # this replaces Path.stat
-        fields = list(found)
-        fields[stat.ST_UID] = NODE_USER if found.st_ino in self.given else 0
-        return os.stat_result(fields)
+    return begin
 
 
 @pytest.fixture
-def become_root(monkeypatch: pytest.MonkeyPatch) -> Iterator[Callable[[], None]]:
-    """Return a function that gives `HOME` and its contents to the node's user, and then makes this process root."""
-    owners = Owners()
-
-    def begin() -> None:
-        for path in (HOME, *HOME.rglob("*")):
-            owners.give(path)
-        monkeypatch.setattr(os, "geteuid", lambda: 0)
-        monkeypatch.setattr(os, "chown", owners.give)
-        monkeypatch.setattr(Path, "stat", lambda path, **options: owners.status_of(path, **options))
-        monkeypatch.setattr(Path, "lstat", lambda path: owners.status_of(path, follow_symlinks=False))
-
-    yield begin
-    for descriptor in owners.given.values():
-        os.close(descriptor)
+def member(
+    init: Callable[..., int],  # noqa: F811
+    backup: Path,  # noqa: F811
+    owners: Owners,  # noqa: F811
+    monkeypatch: pytest.MonkeyPatch,
+) -> Owners:
+    """Set up a member of three in `HOME` for the node's user, and make this process root."""
+    assert init(f"--from={backup}") == 0
+    shutil.rmtree(HOME / "data")
+    make_directory(HOME / "data")
+    let_the_node_write(monkeypatch)
+    owners.give_all(HOME)
+    owners.become_root()
+    return owners
 
 
 def write_node_files(config: ServeConfig) -> None:
@@ -110,22 +99,61 @@ def test_a_restore_gives_every_file_to_the_owner(
     }
 
 
-def test_a_recovery_gives_every_file_to_the_owner(
-    init: Callable[..., int],  # noqa: F811
-    backup: Path,  # noqa: F811
-    become_root: Callable[[], None],
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    assert init(f"--from={backup}") == 0
-    shutil.rmtree(HOME / "data")
-    make_directory(HOME / "data")
-    let_the_node_write(monkeypatch)
-    become_root()
+@pytest.mark.parametrize("top", [NODE_USER, 0])
+def test_a_recovery_gives_every_file_to_the_nodes_user(member: Owners, top: int) -> None:
+    member.give(HOME, top)
     before = (HOME / "setup.json").stat().st_ino
-    assert main(["recover", f"--dir={HOME}", "--yes"]) == 0
+    assert main(RECOVER) == 0
     assert (HOME / "setup.json").stat().st_ino != before, "it was replaced by a new file"
-    assert files_of(0) == set()
+    assert (HOME.stat().st_uid, users_in(HOME)) == (top, {NODE_USER})
     assert files_of(NODE_USER) >= {"setup.json", *NODE_FILES}
+
+
+@pytest.mark.parametrize("copier", [0, OTHER_USER])
+def test_a_recovery_gives_a_copied_data_directory_to_the_owner_of_dir(member: Owners, copier: int) -> None:
+    member.give_all(HOME / "data", copier)
+    assert main(RECOVER) == 0
+    assert users_in(HOME) == {NODE_USER}
+
+
+@pytest.mark.parametrize("top", [NODE_USER, 0])
+def test_a_declined_recovery_changes_no_owner(member: Owners, monkeypatch: pytest.MonkeyPatch, top: int) -> None:
+    member.give(HOME, top)
+    member.give(HOME / "data/lock", 0 if top else NODE_USER)
+    before = files_of(0), files_of(NODE_USER)
+    monkeypatch.setattr("sys.stdin", Terminal("no\n"))
+    assert main(["recover", f"--dir={HOME}"]) == 1
+    assert (files_of(0), files_of(NODE_USER)) == before
+
+
+def test_a_recovery_that_may_not_change_owners_changes_nothing(member: Owners, capsys: Capture) -> None:
+    member.refused_below = HOME
+    before = files_of(NODE_USER)
+    assert main(RECOVER) == 1
+    assert "cannot be given to the node's user" in capsys.readouterr().err
+    assert (files_of(0), files_of(NODE_USER)) == (set(), before)
+
+
+def test_a_refusal_outside_the_data_directory_is_only_a_warning(member: Owners, capsys: Capture) -> None:
+    member.refused_below = HOME / ".setup.json.part"
+    assert main(RECOVER) == 0
+    assert capsys.readouterr().err.count("chown -R") == 1
+    assert files_of(0) == {"setup.json"}
+
+
+def test_a_resume_gives_its_request_to_the_owner_of_dir(member: Owners, monkeypatch: pytest.MonkeyPatch) -> None:
+    def as_node(*_: object) -> Lineage:
+        seen.append((HOME / "data/resume").stat().st_uid)
+        return Lineage()
+
+    seen: list[int] = []
+    write_lineage(RealDisk(), HOME / "data/lineage", Lineage(stopped=7))
+    member.give_all(HOME / "data", 0)
+    monkeypatch.setattr("coord.store.offline.resume.read_lineage", as_node)
+    lock = RealDisk().lock(HOME / "data/lock")
+    assert main(["recover", "--resume", f"--dir={HOME}"]) == 0
+    lock.release()
+    assert seen == [NODE_USER]
 
 
 def test_a_plain_init_changes_no_owner(

@@ -53,7 +53,7 @@ def _recover(line: Parsed, settings: Settings) -> None:
         )
     if line.on("resume"):
         _refuse_copy(line)
-        _resume(_data_dir(line), settings, is_forced=line.on("force"))
+        _resume(line, settings)
         return
     if _is_on_host(line):
         _recover_host(line)
@@ -142,10 +142,12 @@ def _refuse_copy(line: Parsed) -> None:
             copies.refuse_copy(config)
 
 
-def _resume(path: Path, settings: Settings, *, is_forced: bool) -> None:
+def _resume(line: Parsed, settings: Settings) -> None:
+    path = _data_dir(line)
+    home = layout_of(line).home if "dir" in line.given else None
     printer = settings.printer("report")
     with file_errors():
-        chosen = resume_cluster(path, _random64(), is_forced=is_forced)
+        chosen = resume_cluster(path, _random64(), is_forced=line.on("force"), home=home)
     words = [
         f"Cluster {chosen:x} is serving again. Its other members resume automatically.",
         "The other cluster keeps its data. If it is started again, it stops serving as soon as it reaches this one. "

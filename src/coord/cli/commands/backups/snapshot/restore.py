@@ -8,7 +8,7 @@ import random
 import shutil
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager, nullcontext
+from contextlib import contextmanager, nullcontext, suppress
 from pathlib import Path
 from typing import Any, Final
 
@@ -27,9 +27,11 @@ from coord.disk import RealDisk, creating_for_owner
 from coord.errors import NodeError
 from coord.etcd.files.from_etcd import EtcdSnapshot
 from coord.helpers.moments import TIME_EXAMPLES, parse_time_ms, understood
+from coord.helpers.ownership import ROOT
 from coord.helpers.sizes import size_bytes
 from coord.mvcc.revisions.revision_floor import LONG_REVISION_MIN
 from coord.protocol.features import RESTORE_TIMES
+from coord.store.data_directory import IDENTITY_NAME
 from coord.store.member_folder import make_member_folder
 from coord.store.offline.policy import BUMPED_REVISION_MAX, WAIT_FOR_HOLDERS, Policy, restore_policy
 from coord.store.offline.replay import RestorePoint, replay, time_text
@@ -139,7 +141,7 @@ def replayed(line: Parsed, read: Read, name: str, path: Path) -> Iterator[tuple[
     # Check that the target directory is unused before starting the replay, which can take a long time.
     check_free(disk, path)
     # With etcd's layout, the work directory beside `path` is still inside the node's directory.
-    ownership = creating_for_owner(path.parent) if path.match(str(MEMBER_DATA)) else nullcontext()
+    ownership = creating_for_owner(path) if path.match(str(MEMBER_DATA)) and path.exists() else nullcontext()
     with ownership, _work_beside(disk, path) as work:
         gc.disable()  # the replay makes no cycles, and each collection would scan the whole key index
         try:
@@ -258,6 +260,7 @@ def _restore(line: Parsed, settings: Settings) -> None:
     path = Path(config.data_dir)
     others = founders.others
     contents, words = restore_file(line, locate(file_of(line)), config, founders)
+    _say_if_roots(place)
     revision = contents.restored_revision
     words += founders.policy.access_warnings(contents, config)
     if others:
@@ -266,6 +269,16 @@ def _restore(line: Parsed, settings: Settings) -> None:
         words.append("If those members have old data, move it aside and keep it: it may be newer than the backup.")
     summary: dict[str, Any] = {"data_dir": str(path), "revision": revision, "totalKey": contents.keys}
     show(printer.report(Report("restore", (), (), summary, [*words, WAIT_FOR_HOLDERS])))
+
+
+def _say_if_roots(path: Path) -> None:
+    """Tell the operator if the restored data directory `path` and its files belong to root."""
+    with suppress(OSError):  # `coord etcd` moves the files when it starts, which a supervisor may already have done
+        if path.stat().st_uid == (path / IDENTITY_NAME).stat().st_uid == ROOT:
+            top = path.parents[1] if path.match(str(MEMBER_DATA)) else path
+            show_message(
+                f"The data belongs to root. If the node runs as another user, give {top} to that user with 'chown -R'."
+            )
 
 
 restore = Command(
