@@ -38,6 +38,7 @@ LISTS: Final = (
     "simulators.mutants.features",
     "simulators.mutants.reads",
     "simulators.mutants.failover",
+    "simulators.mutants.isolation",
     "simulators.mutants.slow_disks",
     "simulators.mutants.entries",
     "simulators.mutants.progress",

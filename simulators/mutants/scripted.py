@@ -62,6 +62,12 @@ MUTANTS: Final = (
         ("coord.node.locks.waits", "if applied.auth_changed:", "if False:"),
     ),
     _mutant(
+        "prefer a last leader that may be isolated",
+        "S30",
+        "tests/client/connection/test_endpoints.py::test_the_last_leader_is_not_preferred_while_dials_find_isolated_members",
+        ("coord.client.connection.endpoints", " and not self.isolated_in_row", ""),
+    ),
+    _mutant(
         "take a recorded answer for a rollback",
         "S57",
         "tests/client/core/test_rollbacks.py::test_any_other_low_answer_only_makes_the_client_ask_once",

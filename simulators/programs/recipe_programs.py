@@ -30,6 +30,7 @@ LEAD: Final = "lead"
 PARTY: Final = "party"
 ACCOUNTS: Final = ("account/x", "account/y", "account/z")
 _QUEUE_WAIT_S: Final = 1.0
+Connect = Callable[[], AbstractAsyncContextManager[Client]]
 
 
 @define
@@ -47,6 +48,7 @@ class ProgramRun:
     """One run of a program."""
 
     cluster: Cluster
+    connect: Connect
     observer: Observer
     randomness: random.Random
     name: str
@@ -57,7 +59,7 @@ class ProgramRun:
         """Open clients and sessions, one after the other, and use them until the end."""
         while not self.observer.is_over:
             try:
-                async with self.cluster.client(timeout=4.0) as client:
+                async with self.connect() as client:
                     await self._use(client)
             except* CoordError:
                 await trio.sleep(0.2)

@@ -39,10 +39,11 @@ from simulators.nodes.clients import World
 from simulators.nodes.convergence import check_end, converge, until_converged
 from simulators.nodes.faults import FAULTS, Fault, Nemesis
 from simulators.nodes.operator_faults import CHANGES
+from simulators.programs.balancer import Balancer
 from simulators.programs.beliefs import Observer
 from simulators.programs.link_faults import LINK_FAULTS
 from simulators.programs.lock_callers import CALLS, call_locks
-from simulators.programs.recipe_programs import EFFECT, LEAD, SERVICE, TTL_S, ProgramRun, drain, has_key
+from simulators.programs.recipe_programs import EFFECT, LEAD, SERVICE, TTL_S, Connect, ProgramRun, drain, has_key
 from simulators.seeds import play
 
 DURATION_S_MAX: Final = 300.0
@@ -78,6 +79,7 @@ MUST_HAPPEN: Final = (
     "met",
     "elections",
     "leases expired",
+    "dials of a balancer",
 )
 MUST_HAPPEN_TO_LOCKS: Final = (*CALLS, "holders named")
 COVERAGE_SEEDS: Final = 20
@@ -97,6 +99,8 @@ class Plan:
     tracks: int
     """0 means one fault at a time, with a TTL between two."""
     options: dict[str, Any]
+    has_balancer: bool = False
+    """The programs know only a balancer that picks at random. Bad luck may then cost a session with a short TTL."""
 
     @staticmethod
     def of(seed: int) -> Plan:
@@ -116,6 +120,7 @@ class Plan:
                 "catch_up_entries": randomness.choice((20, 5000)),
                 "client_records_max": randomness.choice((2, 10_000, 10_000)),
             },
+            has_balancer=tracks > 0 and seed % 3 == 0,
         )
 
 
@@ -164,15 +169,19 @@ async def _play(report: Report, trace: Trace) -> None:
             forgets_clients=plan.options["client_records_max"] == 2,
         )
         nemesis = Nemesis(cluster, fork(randomness), {name: ALL_FAULTS[name] for name in plan.faults}, faults_end_at)
+        balancer = Balancer(cluster, random.Random(plan.seed))
+        connect = partial(balancer.client if plan.has_balancer else cluster.client, timeout=4.0)
         async with trio.open_nursery() as nursery:
             for index in range(plan.programs):
-                nursery.start_soon(_supervise, cluster, observer, fork(randomness), f"p{index}", plan.kinds, uses)
+                name = f"p{index}"
+                nursery.start_soon(_supervise, cluster, connect, observer, fork(randomness), name, plan.kinds, uses)
             await (nemesis.run(plan.tracks) if plan.tracks else _strike_one_by_one(nemesis))
             await trio.sleep_until(faults_end_at)
             observer.is_calm = True
             world = World(cluster.processes, History(), fork(randomness), trace, faults_end_at)
             report.found += await converge(cluster, world)
             await _check_progress(report, cluster, observer)
+            observer.happened["dials of a balancer"] += len(balancer.dialed_at)
             observer.over.set()
             nursery.cancel_scope.cancel()
         await _check_cleanup(report, cluster, observer)
@@ -185,7 +194,13 @@ async def _strike_one_by_one(nemesis: Nemesis) -> None:
 
 
 async def _supervise(
-    cluster: Cluster, observer: Observer, randomness: random.Random, name: str, kinds: tuple[str, ...], uses: LockUses
+    cluster: Cluster,
+    connect: Connect,
+    observer: Observer,
+    randomness: random.Random,
+    name: str,
+    kinds: tuple[str, ...],
+    uses: LockUses,
 ) -> None:
     """Run a program, and start it again after it was killed."""
     for count in range(1_000):
@@ -193,9 +208,9 @@ async def _supervise(
             return
         run = observer.running[name] = f"{name}.{count}"
         if kinds:
-            program = cluster.launch(name, ProgramRun(cluster, observer, fork(randomness), name, run, kinds).main)
+            main = ProgramRun(cluster, connect, observer, fork(randomness), name, run, kinds).main
+            program = cluster.launch(name, main)
         else:
-            connect = partial(cluster.client, timeout=4.0)
             program = cluster.launch(
                 name, call_locks, uses, fork(randomness), run, connect, TTL_S, asks_for_holders=True
             )

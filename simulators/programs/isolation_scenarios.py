@@ -1,0 +1,218 @@
+"""S30: a member that is out of touch with any leader says so, and its clients look for another one without a flood.
+
+Each scenario asserts that its rule holds.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from itertools import permutations
+from typing import Final
+
+import trio
+
+from coord.client.client import Client
+from coord.codec import decode
+from coord.errors import ApiError, Unavailable
+from coord.protocol import client_protocol
+from coord.protocol.ops import ISOLATION_VERSION, SUBPROTOCOL, ServerMessage
+from coord.testing.cluster import Cluster
+from coord.testing.deterministic import fork
+from coord.testing.programs import OUTSIDE
+from coord.testing.sim.node import client_url
+from coord.transport.link import CLIENT_PING_TIMEOUTS
+from simulators.nodes.scenarios import Scenario, others
+from simulators.nodes.slow_disk_scenarios import writing
+from simulators.programs.balancer import Balancer
+
+_TTL_S: Final = 10
+_NOTICED_S: Final = 4.0
+"""By this time, a member that was cut off has noticed that."""
+
+
+def _balancer(cluster: Cluster, *picks: str) -> Balancer:
+    return Balancer(cluster, fork(cluster.randomness), list(picks))
+
+
+def _isolate(cluster: Cluster, *names: str) -> None:
+    cluster.partition(names, [other for other in cluster.names if other not in names])
+
+
+@asynccontextmanager
+async def _keeping_a_lock(client: Client, name: str = "l") -> AsyncIterator[None]:
+    async with client.session(_TTL_S) as session, session.lock(name) as lock:
+        yield
+        assert not lock.is_lost, "a lock was lost although a quorum served"
+
+
+async def holders_use_a_balancer(cluster: Cluster) -> None:
+    """All holders begin at the member that is then cut off, and a third of their dials reach that member again."""
+    await cluster.leader()
+    victim = cluster.randomness.choice(cluster.names)
+    async with AsyncExitStack() as stack:
+        for number in range(12):
+            client = await stack.enter_async_context(_balancer(cluster, victim).client())
+            await stack.enter_async_context(_keeping_a_lock(client, f"l{number}"))
+            await cluster.advance(0.3)
+        _isolate(cluster, victim)
+        await cluster.advance(1.5 * _TTL_S)
+
+
+async def a_member_only_hears(cluster: Cluster) -> None:
+    """The member still knows its leader, and a holder is unlucky four times. The holder logs in at each connection."""
+    leader, victim, other = await others(cluster)
+    balancer = _balancer(cluster, *[victim] * 5, leader)
+    async with balancer.client(user="u", password="p") as client, _keeping_a_lock(client):
+        cluster.cut(victim, leader)
+        cluster.cut(victim, other)
+        await cluster.advance(3.1)
+        assert cluster.node(victim).leader_id
+        assert cluster.node(victim).service.is_isolated
+        await cluster.advance(1.2 * _TTL_S)
+        assert not balancer.picks
+
+
+async def all_links_are_slow(cluster: Cluster) -> None:
+    """With round trips of 0.2 s, no member is isolated until one is cut off. A holder is then unlucky twice."""
+    leader, victim, _ = await others(cluster)
+    for pair in permutations([*cluster.names, OUTSIDE], 2):
+        cluster.slow(*pair, 0.1)
+    balancer = _balancer(cluster, *[victim] * 3, leader)
+    async with balancer.client() as client, _keeping_a_lock(client):
+        await cluster.advance(_TTL_S)
+        assert len(balancer.dialed_at) == 1
+        _isolate(cluster, victim)
+        await cluster.advance(1.5 * _TTL_S)
+        assert not balancer.picks
+
+
+async def the_healthy_member_is_far(cluster: Cluster) -> None:
+    """S45: a quick answer of the isolated member must not abort the slow dial that has reached a healthy one."""
+    leader, victim, _ = await others(cluster)
+    balancer = _balancer(cluster, victim, *[leader, victim] * 20)
+    async with balancer.client() as client:
+        await client.put("k", b"")
+        cluster.slow(leader, OUTSIDE, 1.5)
+        _isolate(cluster, victim)
+        await cluster.advance(_NOTICED_S)
+        await client.put("k", b"", timeout=20)
+        assert len(balancer.dialed_at) <= 5
+
+
+async def a_write_follows_an_answer(cluster: Cluster) -> None:
+    """A call that follows an answer at once is usually sent by a shortcut, which would start no dial."""
+    leader, victim, _ = await others(cluster)
+    async with _balancer(cluster, victim, leader).client() as client:
+        await client.put("k", b"")
+        _isolate(cluster, victim)
+        await cluster.advance(_NOTICED_S)
+        await client.get("k", serializable=True)
+        began = trio.current_time()
+        await client.put("k", b"")
+        assert trio.current_time() - began < 0.2, "a write has waited at an isolated member"
+
+
+async def a_disk_stalls(cluster: Cluster) -> None:
+    """S54: a member that sends its clients away because of its disk still renews leases, so it is not isolated."""
+    _, victim, _ = await others(cluster)
+    balancer = _balancer(cluster, *[victim] * 100)
+    async with balancer.client() as client, _keeping_a_lock(client), writing(cluster):
+        cluster.hang_disk(victim)
+        await cluster.advance(1.5 * _TTL_S)
+        assert cluster.node(victim).service.is_leaderless
+        assert not cluster.node(victim).service.is_isolated
+        cluster.repair_disk(victim)
+
+
+async def a_hello_is_stale(cluster: Cluster) -> None:
+    """The member recovers between its own hello and the client's. Only a client that asks for the notice gets it."""
+    _, victim, _ = await others(cluster)
+    network = cluster.network.endpoint(OUTSIDE, SUBPROTOCOL, CLIENT_PING_TIMEOUTS)
+    for version, expected in (ISOLATION_VERSION, [False, True]), (ISOLATION_VERSION - 1, []):
+        _isolate(cluster, victim)
+        await cluster.advance(_NOTICED_S)
+        link = await network.dial(client_url(victim))
+        hello = client_protocol.decode_message((await link.recv_many())[0])
+        assert isinstance(hello, client_protocol.ServerHello)
+        assert hello.is_isolated
+        cluster.heal()
+        await cluster.advance(_NOTICED_S)
+        link.send(client_protocol.hello("raw", 0, version))
+        _isolate(cluster, victim)
+        messages = []
+        with trio.move_on_after(_NOTICED_S):
+            while True:
+                messages += map(decode, await link.recv_many())
+        assert [one[1] for one in messages if one[0] == ServerMessage.ISOLATION] == expected
+        link.abort()
+
+
+async def no_member_has_a_leader(cluster: Cluster) -> None:
+    """A client keeps its connection, dials with growing pauses while a write waits, and stops when it is idle."""
+    await cluster.leader()
+    balancer = _balancer(cluster)
+    async with balancer.client() as client:
+        await client.put("k", b"v")
+        cluster.partition()
+        await cluster.advance(10)
+        assert len(balancer.dialed_at) == 1, "isolation alone has started a dial"
+        for timeout in 20, 1, 1:
+            with suppress(Unavailable):
+                await client.put("k", b"w", timeout=timeout)
+        await cluster.advance(10)
+        count = len(balancer.dialed_at)
+        await cluster.advance(30)
+        assert len(balancer.dialed_at) == count, "an idle client goes on dialing"
+        assert 6 <= count <= 14
+        assert await client.get("k", serializable=True) is not None
+        assert client._core.counters.connections == 1
+        cluster.heal()
+        await client.put("k", b"x")
+
+
+async def an_idle_client_has_a_standby(cluster: Cluster) -> None:
+    """A standby connection is not replaced merely because its member is isolated, as the next one may be too."""
+    await cluster.leader()
+    async with cluster.client() as client:
+        await client.put("k", b"v")
+        await cluster.advance(5)
+        connections = client._core.counters.connections
+        cluster.partition()
+        await cluster.advance(30)
+        assert len(client._core.connections) == 2
+        assert client._core.counters.connections == connections
+
+
+async def the_quorum_was_lost_long_before(cluster: Cluster) -> None:
+    """S19: a write is clearly refused, because it stays at one isolated member."""
+    await cluster.leader()
+    async with cluster.client() as putter, cluster.client() as adder:
+        await putter.put("k", b"")
+        await adder.increment("n")
+        cluster.partition()
+        await cluster.advance(10)
+        for call in lambda: putter.put("k", b""), lambda: adder.increment("n"):
+            try:
+                await call()
+            except ApiError as error:
+                assert type(error) is Unavailable, error  # noqa: PT017  # the simulators do not use pytest
+            else:
+                raise AssertionError("a write has succeeded without a quorum")
+
+
+ISOLATION_SCENARIOS: Final[dict[str, Scenario]] = {
+    scenario.__name__: scenario
+    for scenario in (
+        holders_use_a_balancer,
+        a_member_only_hears,
+        all_links_are_slow,
+        the_healthy_member_is_far,
+        a_write_follows_an_answer,
+        a_disk_stalls,
+        a_hello_is_stale,
+        no_member_has_a_leader,
+        an_idle_client_has_a_standby,
+        the_quorum_was_lost_long_before,
+    )
+}
