@@ -78,7 +78,8 @@ def on_trio(code: str) -> str:
     """Return a program for asyncio or for the blocking client as Trio runs it."""
     if "trio.run(main)" in code:
         return code
-    code = re.sub(r"import (?:asyncio|time)\n+", "", code).replace("import coord\n", "import coord\nimport trio\n")
+    replaced = "asyncio|time" if "time.sleep" in code else "asyncio"
+    code = re.sub(rf"import (?:{replaced})\n+", "", code).replace("import coord\n", "import coord\nimport trio\n")
     code = re.sub(r"(?:asyncio|time)\.sleep", "trio.sleep", code)
     if "asyncio.run(main())" in code:
         code = re.sub(r"tasks\.create_task\((\w+)\((.*)\)\)", r"nursery.start_soon(\1, \2)", code)
@@ -86,7 +87,7 @@ def on_trio(code: str) -> str:
         return code.replace("asyncio.run(main())", "trio.run(main)")
     head, body = CONNECTS.split(code)
     code = f"{head.rstrip()}\n\n\ndef main() -> None:\n{textwrap.indent(body, '    ')}\n\ntrio.run(main)\n"
-    is_async = r"def (?!count_call|load_price|price)|with (?!api\.use)"
+    is_async = r"def (?!count_call|load_price|price|take)|with (?!api\.use)"
     is_async += r"|for [\w, ]+ in (?:client\.range|watch|leaders|\w+\.changes\()"
     code = re.sub(rf"^ *(?={is_async})", r"\g<0>async ", AWAITED.sub(r"await \g<0>", code), flags=re.MULTILINE)
     return code.replace("connect_sync(", "connect(").replace("coord.Blocking", "coord.")
