@@ -342,6 +342,43 @@ def test_shutdown_after_a_stall_transfers_leadership_once_a_voter_is_heard() -> 
     play_on_cluster(scenario)
 
 
+def test_a_stopping_leader_that_all_followers_decline_asks_once_per_heartbeat() -> None:
+    async def scenario(cluster: ClusterRig) -> None:
+        leader = await cluster.leader()
+        await cluster.agree()
+        node = cluster.nodes[leader]
+        log = cluster.hosts[leader].log
+        for name in cluster.followers():
+            cluster.nodes[name].raft.stop_campaigning()
+        cluster.nursery.start_soon(node.stop)
+        await trio.sleep(node.options.heartbeat_s / 2)
+        for rounds in (1, 2, 3):
+            assert len(log.of("raft.transfer.failed")) == rounds
+            assert len(log.of("raft.transfer.started")) == 2 * rounds
+            await trio.sleep(node.options.heartbeat_s)
+
+    play_on_cluster(scenario)
+
+
+@pytest.mark.parametrize("decliners", [0, 1])
+@pytest.mark.parametrize("is_transferring", [False, True])
+def test_a_stopping_leader_does_not_pause_while_a_follower_can_take_over(decliners: int, is_transferring: bool) -> None:
+    async def scenario(cluster: ClusterRig) -> None:
+        node = cluster.nodes[await cluster.leader()]
+        await cluster.agree()
+        first = min((cluster.nodes[name] for name in cluster.followers()), key=lambda one: one.member_id)
+        if decliners:
+            first.raft.stop_campaigning()
+        if is_transferring:
+            assert node.election.hand_over(first.member_id)
+        began = trio.current_time()
+        await node.election.stop()
+        assert node.raft.leader_id not in (0, node.member_id)
+        assert trio.current_time() - began < node.options.heartbeat_s
+
+    play_on_cluster(scenario)
+
+
 @pytest.mark.slow
 def test_rolling_restart_under_load_fails_no_write_elsewhere() -> None:
     async def scenario(cluster: ClusterRig) -> None:

@@ -119,13 +119,26 @@ class Election(Part):
         self.is_stopping = True
         self.raft.stop_campaigning()
         with trio.move_on_after(self.options.election_s):
-            while self.raft.role is Role.LEADER and not self.is_single_voter:
-                if not self.raft.transferee and not self.hand_over():
-                    await trio.sleep(self.options.heartbeat_s)
-                await self.loop.poll()
+            while self._needs_successor:
+                await self._wait_for_transfer()
+                if self._needs_successor and self.hand_over():
+                    await self._wait_for_transfer()
+                # If this member still leads, nobody could take over. Followers that are stopping too decline at once,
+                # so asking again without a pause would flood the log.
+                with trio.move_on_after(self.options.heartbeat_s):
+                    while self._needs_successor:
+                        await self.loop.poll()
             # Wait until the new leader is known here, so that waiting writes can be forwarded to it.
             while not self.raft.leader_id:
                 await self.loop.poll()
+
+    @property
+    def _needs_successor(self) -> bool:
+        return self.raft.role is Role.LEADER and not self.is_single_voter
+
+    async def _wait_for_transfer(self) -> None:
+        while self.raft.transferee:
+            await self.loop.poll()
 
     def hand_over(self, to: int = 0) -> bool:
         """Start a leadership transfer, by default to the best voter. Return False if none can start now."""
