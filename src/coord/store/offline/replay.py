@@ -14,13 +14,15 @@ from typing import Any
 
 from attrs import define, frozen
 
+from coord import __version__
 from coord.codec import decode_trusted, encode
 from coord.disk import Disk
 from coord.errors import ApiError, DamageError, NodeError
 from coord.limits import FLUSH_BYTES, IMPORT_PART_WRITES_MAX
 from coord.mvcc.machine import Decoded, StateMachine, read_entry
 from coord.protocol.entries import NOTHING, Frame, proposed_at_ms
-from coord.protocol.ops import EntryKind
+from coord.protocol.features import NEWEST
+from coord.protocol.ops import NOOP_VERSION, EntryKind
 from coord.protocol.write_batches import check_body, writes_of
 from coord.store.lmdb.engine import open_engine
 from coord.store.snapshot.contents import ContentsCollector
@@ -156,7 +158,9 @@ class _Replay:
             for index, term, data in chunk.entries:
                 entry = read_entry(index, data)
                 time_ms = _time_of(entry, chunk, self._archived_ms)
-                if moment.time_ms and time_ms > moment.time_ms:
+                if (version := _version_of(entry)) > NEWEST:
+                    self._check_ends_before(version, chunk)
+                if version > NEWEST or (moment.time_ms and time_ms > moment.time_ms):
                     if not self.time_ms:
                         self._check_backup(start)
                     return True
@@ -222,17 +226,55 @@ class _Replay:
                 "a different backup"
             )
 
+    def _check_ends_before(self, version: int, chunk: EntryChunk) -> None:
+        """Raise `NodeError` unless the restore point lies before the next entry, which sets an unknown `version`.
+
+        This release could apply the entries of that version differently than the cluster did. The entry itself has no
+        time, so the requested time must precede both the archiving of its `chunk` and the next change.
+        """
+        if not 0 < self.moment.time_ms <= chunk.time_ms or self._may_have_more_changes():
+            raise NodeError(
+                f"the archive in {self.archive.directory} continues with cluster version {version} from log entry "
+                f"{self.machine.applied_index + 1} on, but coord {__version__} supports only versions up to {NEWEST}. "
+                f"{self._reachable()}; to get further, restore with the newer release that the cluster ran then"
+            )
+
+    def _may_have_more_changes(self) -> bool:
+        """Return True unless the unapplied entries, which may have newer formats, all follow the requested time."""
+        archived_ms = self._archived_ms
+        for chunk in self.archive.after(self.machine.applied_index, self.machine.applied_term):
+            for index, _, data in chunk.entries:
+                try:
+                    entry = read_entry(index, data)
+                    EntryKind(entry[0])  # An unknown kind may be a change whose time this release cannot find.
+                    time_ms = _time_of(entry, chunk, archived_ms)
+                except (NodeError, ValueError, TypeError, LookupError):
+                    return self.moment.time_ms > archived_ms
+                if time_ms:
+                    return time_ms <= self.moment.time_ms
+            archived_ms = chunk.time_ms
+        return False
+
+    def _reachable(self) -> str:
+        until = f" (the state at {time_text(self.time_ms)})" if self.time_ms else ""
+        return f"You can restore up to --at {self.machine.revision}{until}"
+
     def _check_backup(self, index: int) -> None:
         """Raise `NodeError` unless the backup, which ends at the entry `index`, is from before the requested time.
 
         This is called when the first change after the backup is already later than that time, so that the backup itself
         might be too.
         """
+        last = None
         last_ms = 0
         for chunk in self.archive.before(index):
             for number, _, data in chunk.entries:
                 if number <= index:
-                    last_ms = _time_of(read_entry(number, data), chunk, chunk.time_ms) or chunk.time_ms
+                    last = number, data, chunk
+        # Decode only the last entry. If the cluster version was lowered, earlier entries may have newer formats.
+        if last is not None:
+            number, data, chunk = last
+            last_ms = _time_of(read_entry(number, data), chunk, chunk.time_ms) or chunk.time_ms
         if not 0 < last_ms <= self.moment.time_ms:
             raise NodeError(f"{self.name} was taken after {self.moment}: use an older backup")
 
@@ -250,8 +292,7 @@ class _Replay:
                 f"from{damage}: specify the --archive-dir of that cluster's nodes. A restored cluster counts as a new "
                 "cluster, and needs a backup of its own"
             )
-        until = f" (the state at {time_text(self.time_ms)})" if self.time_ms else ""
-        possible = f"You can restore up to --at {machine.revision}{until}"
+        possible = self._reachable()
         if later:
             raise NodeError(
                 f"the archive in {archive.directory} is missing log entries {missing} to {later - 1}{damage}. "
@@ -262,6 +303,12 @@ class _Replay:
                 f"the archive in {archive.directory} ends before {moment}{damage}. {possible}; to get further, add "
                 "later archive files"
             )
+
+
+def _version_of(entry: Decoded) -> int:
+    """Return the cluster version that an entry sets, or 0 if it sets none."""
+    kind, header, _ = entry
+    return int(header[1]) if kind == EntryKind.NOOP and type(header) is list and header[0] == NOOP_VERSION else 0
 
 
 def _time_of(entry: Decoded, chunk: EntryChunk, unknown_ms: int) -> int:
