@@ -15,6 +15,7 @@ from coord.cli.commands.hosts.upgrade import command as upgrade
 from coord.cli.commands.hosts.upgrade import members as survey
 from coord.cli.commands.hosts.upgrade.command import check_config_file
 from coord.errors import ApiError, FailedPrecondition, OutcomeUnknown, Unimplemented, no_leader
+from coord.protocol.features import NEWEST
 from coord.protocol.ops import Method
 from tests.cli.runners import clean_environ, run_here
 from tests.client.fake_node import FakeNode
@@ -144,8 +145,9 @@ def test_status_names_each_step_of_a_downgrade(fake: FakeCluster) -> None:
     assert fake.coord("status")[0] == 0
     status, output, _ = fake.coord("status --to 0.1")
     assert (status, "next: 'coord upgrade lower --to 0.1'" in output) == (1, True)
-    status, output, _ = fake.coord("lower --to 0.1")
+    status, output, stderr = fake.coord("lower --to 0.1")
     assert (status, output) == (0, "cluster version 1 (coord 0.1)\nevery member can run coord 0.1 again\n")
+    assert "kept down" not in stderr
     status, output, _ = fake.coord("status --to 0.1")
     assert (status, "next: install coord 0.1 on n2, then on n3, n1" in output) == (1, True)
     fake.run_first_release("n1", "n2", "n3")
@@ -340,7 +342,58 @@ def test_a_refusal_shows_the_nodes_reason(fake: FakeCluster, monkeypatch: pytest
     monkeypatch.setattr(Member, "change_version", change)
     status, said, stderr = fake.coord("finish")
     assert (status, said, answers) == (1, "", [])
-    assert stderr.partition("\n")[2] == f"Error: {why}\n'coord upgrade status' shows what each member is waiting for\n"
+    assert stderr.endswith(f"\nError: {why}\n'coord upgrade status' shows what each member is waiting for\n")
+
+
+@pytest.mark.parametrize(
+    ("current", "known", "named", "rises"),
+    [
+        (6, (6, 7, 7), ["n1"], False),
+        (6, (6, 7, 6), ["n1", "n3"], False),
+        (6, (6, 6, 6), ["n1", "n2", "n3"], False),
+        (5, (6, 7, 7), ["n1"], True),
+        (NEWEST, (NEWEST, NEWEST + 1, NEWEST + 1), ["n1"], False),
+        (NEWEST - 1, (NEWEST,) * 3, [], True),
+        (NEWEST, (NEWEST,) * 3, [], False),
+    ],
+)
+def test_finish_names_the_old_members_and_announces_only_what_happens(
+    fake: FakeCluster,
+    monkeypatch: pytest.MonkeyPatch,
+    current: int,
+    known: tuple[int, ...],
+    named: list[str],
+    rises: bool,
+) -> None:
+    """The leader, n1, sets the newest version that it knows itself."""
+    monkeypatch.setattr("coord.tools.setup.keys.requires_keys", lambda client: True)
+    for node, knows in zip(fake.nodes.values(), known, strict=True):
+        node.versions = [current, knows, current, -1]
+        node.release = f"0.{knows}.1"
+    status, said, stderr = fake.coord("finish")
+    first, meaning = said.splitlines()
+    assert (status, first.startswith(f"cluster version {known[0]} (coord ")) == (0, True)
+    assert [name for name, node in fake.nodes.items() if f"{name} (coord {node.release})" in stderr] == named
+    assert ("kept down" in stderr) == bool(named)
+    assert ("compare their data" in stderr) == ("can no longer run" in meaning) == rises
+    assert ("nothing was changed" in meaning) != rises
+    assert list(json.loads(fake.coord("finish -w json")[1])) == ["cluster_version", "release", "meaning"]
+
+
+@pytest.mark.parametrize("current", [5, 6])
+def test_a_finish_that_a_newer_leader_refuses_announces_no_comparison(
+    fake: FakeCluster, monkeypatch: pytest.MonkeyPatch, current: int
+) -> None:
+    def refuse(self: Member, version: int) -> int:
+        raise FailedPrecondition("refused")
+
+    monkeypatch.setattr(Member, "change_version", refuse)
+    for node in fake.nodes.values():
+        node.versions = [current, NEWEST, current, -1]
+    lose(fake, "n3", release="0.9.0", versions=[current, 6, current, -1])
+    status, said, stderr = fake.coord("finish")
+    assert (status, said, "compare" in stderr) == (1, "", False)
+    assert stderr.startswith("the cluster version is kept down by n3 (coord 0.9.0). ")
 
 
 @pytest.mark.slow

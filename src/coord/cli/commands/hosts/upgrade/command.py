@@ -13,10 +13,12 @@ from coord.cli.commands.hosts.upgrade.members import ClusterView, hashes, lags, 
 from coord.cli.commands.hosts.upgrade.plan import (
     Finding,
     Goal,
+    can_rise,
     findings,
     next_step,
     rough_duration,
     to_replace,
+    version_held_by,
     waits_for,
 )
 from coord.cli.commands.users.quota import command_of, known_quotas
@@ -144,8 +146,8 @@ def _change(settings: Settings, wanted: int, release: str = "") -> None:
                 f"cannot lower the cluster version to {version}, because it is only {current}",
                 hint="'coord upgrade finish' raises it",
             )
-        if not wanted and any(status.known_version > current for _, status in view.answers):
-            show_message("the members compare their data first, which takes about a minute per 500 000 keys")
+        if not wanted:
+            _announce_finish(view)
         dropped = _dropped(client, version, current) if wanted else []
         if version != current:
             _refuse_large_values(settings, view, version, current)
@@ -159,9 +161,20 @@ def _change(settings: Settings, wanted: int, release: str = "") -> None:
             _refuse_large_values(settings, view, version, version)
         elif REGISTERED_KEYS.is_on(version) and keys.requires_keys(client) is False:
             show_message(keys.STAYS_OPEN)
-    meaning = _finished(version) if not wanted else _lowered(view, release or RELEASES.get(version, ""))
+    meaning = _finished(version, current) if not wanted else _lowered(view, release or RELEASES.get(version, ""))
     summary = _version(version) | {"meaning": meaning}
     show(printer.report(Report("members", (), (), summary, [_version_line(version), meaning])))
+
+
+def _announce_finish(view: ClusterView) -> None:
+    """Name the members that keep the upgrade from being finished, and warn of the wait if the version will rise."""
+    if old := version_held_by(view):
+        show_message(
+            f"the cluster version is kept down by {', '.join(old)}. To finish the upgrade, restart each such member "
+            "with the new release, in the order that 'coord upgrade status' shows, and then repeat this command"
+        )
+    if can_rise(view):
+        show_message("the members compare their data first, which takes about a minute per 500 000 keys")
 
 
 def _dropped(client: BlockingClient, version: int, current: int) -> list[tuple[str, str]]:
@@ -257,10 +270,10 @@ def _wait_for_version(client: BlockingClient, version: int) -> ClusterView:
         wait.pause()
 
 
-def _finished(version: int) -> str:
-    """Return the sentence that tells the user what finishing the upgrade to cluster `version` means."""
-    if version == OLDEST:
-        return "the cluster still uses the oldest data formats, so no new features were enabled"
+def _finished(version: int, before: int) -> str:
+    """Return the sentence that tells the user what it means that the cluster went from `before` to `version`."""
+    if version == before:
+        return "the cluster already had this version, so nothing was changed"
     first = RELEASES.get(version, "of this version")
     return f"members can no longer run releases before coord {first}, unless you first run 'coord upgrade lower'"
 
@@ -354,9 +367,12 @@ upgrade = Group(
 
             The members first compare their data. Then they start to use the formats of the new release, and the old
             release can no longer start on their data directories; 'coord upgrade lower' undoes this. An upgrade also
-            finishes by itself after a day: see --finish-upgrade-after of 'coord serve'. The exit status is 0 when every
-            member is done, and 1 if the cluster refuses. Releases 0.3 and 0.4 have the same formats, so there is
-            nothing to finish between them.
+            finishes by itself after a day: see --finish-upgrade-after of 'coord serve'. Between releases with the same
+            formats, there is nothing to finish.
+
+            Members whose release keeps the cluster version down are named on stderr. The exit status is 1 if a member
+            is down or the cluster refuses. It can be 0 although such members remain, so in a script, run 'coord upgrade
+            status' afterwards, which exits with 0 only if nothing is left to do.
             """,
             examples="coord upgrade finish",
         ),

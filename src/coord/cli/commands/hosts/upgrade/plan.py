@@ -12,7 +12,7 @@ from coord import __version__
 from coord.cli.commands.hosts.upgrade.members import ClusterView, MemberStatus
 from coord.client.responses import Alarm, HashKVResponse, StatusResponse
 from coord.errors import Kind, kind_of
-from coord.protocol.features import RELEASES
+from coord.protocol.features import NEWEST, RELEASES
 from coord.protocol.release import known_by, numbers_of
 from coord.tools.member_names import word_for
 from coord.types import AlarmType
@@ -148,6 +148,21 @@ def to_replace(view: ClusterView, goal: Goal) -> list[str]:
         (found.member.id == leader_id, found.name) for found, status in view.answers if not goal.is_met_by(status)
     ]
     return [name for _, name in sorted(others)]
+
+
+def version_held_by(view: ClusterView) -> list[str]:
+    """Return each member, with its release, that knows an older cluster version than another member or this command."""
+    newest = max([NEWEST, *(status.known_version for _, status in view.answers)])
+    return [f"{found.name} (coord {status.version})" for found, status in view.answers if status.known_version < newest]
+
+
+def can_rise(view: ClusterView) -> bool:
+    """Return True if a request to finish the upgrade will make the members compare their data and raise the version.
+
+    The leader aims for the newest version that it knows itself, and refuses if any member does not know that version.
+    """
+    known = min((status.known_version for _, status in view.answers), default=0)
+    return known > view.cluster_version and (view.leader is None or view.leader.known_version == known)
 
 
 def findings(
