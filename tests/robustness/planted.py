@@ -52,5 +52,22 @@ def make_read_stale(history: Path) -> None:
     raise AssertionError(f"no read in {history} can be made stale")
 
 
-PLANTED = {"dropped-event": (drop_event, "watch"), "stale-read": (make_read_stale, "linearization")}
+def falsify_old_read(history: Path) -> None:
+    """Change a value that a read at an old revision has returned."""
+    for path in sorted(history.glob("client-*/operations.json")):
+        calls = load(path)
+        for call in calls:
+            request, answer = call["Input"]["Range"], call["Output"]["Range"]
+            if answer and answer["KVs"] and 0 < request["Revision"] < call["Output"]["Revision"]:
+                answer["KVs"][0]["Value"] = {"Value": "never written"}
+                save(path, calls)
+                return
+    raise AssertionError(f"no read at an old revision in {history} has returned a key")
+
+
+PLANTED = {
+    "dropped-event": (drop_event, "watch"),
+    "stale-read": (make_read_stale, "linearization"),
+    "wrong-old-read": (falsify_old_read, "serializable"),
+}
 """How to plant each fault, and the part of the result that must then be `Failure`."""

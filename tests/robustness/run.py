@@ -22,6 +22,7 @@ from typing import Any
 
 from attrs import asdict
 
+import coord
 from bench.launcher import until
 from coord.testing.checks.ledger import LogDivergence
 from scripts.needs import ROOT
@@ -32,7 +33,7 @@ from tests.integration.processes import ProcessCluster
 from .persisted import UnusableLog, persisted_requests, read_archives
 from .planted import PLANTED
 from .scenarios import SCENARIOS, TIMEOUT_S, Scenario, status
-from .verdict import ANSWERS_MIN, Facts, answers_after_fault, objections
+from .verdict import ANSWERS_MIN, COUNTS_MIN, Facts, answers_after_fault, objections
 
 RUNS = ROOT / "build" / "robustness"
 KINDS = ("etcd", "kubernetes")
@@ -65,6 +66,26 @@ def wait_for_answers(cluster: ProcessCluster, count: int) -> None:
         f"each member answers {count} calls",
         each_s=0.5,
     )
+
+
+def final_hashes(cluster: ProcessCluster) -> dict[str, str]:
+    """Return the members' hashes. `check_agreement` would write a key, of which the history knows nothing."""
+
+    def applied() -> dict[str, int]:
+        return {name: status(cluster, name).raft_applied_index for name in cluster.nodes}
+
+    def hash_of(node: NodeProcess) -> str:
+        with coord.connect_sync(node.endpoint, timeout=TIMEOUT_S) as client:
+            answer = client.hash_kv()
+        return f"{answer.hash} of revisions {answer.compact_revision} to {answer.hash_revision}"
+
+    def hashes_at_one_index() -> dict[str, str] | None:
+        # A compaction changes the hash, and a member may apply the last one later than the others.
+        before = applied()
+        hashes = {name: hash_of(node) for name, node in cluster.nodes.items()}
+        return hashes if len({*before.values(), *applied().values()}) == 1 else None
+
+    return until(hashes_at_one_index, TIMEOUT_S, "all members have applied the same entries", each_s=0.3)
 
 
 @contextmanager
@@ -103,6 +124,7 @@ def record(checker: Path, directory: Path, scenario: Scenario, kind: str) -> Non
                 facts.members[node.name] = last.header.member_id
                 facts.last_index = max(facts.last_index, last.raft_applied_index)
             assert facts.members.keys() == cluster.nodes.keys(), f"only {', '.join(facts.members)} still run"
+            facts.hashes = final_hashes(cluster)
             until(lambda: facts.last_index in read_archives(archive).entries, TIMEOUT_S, "the archives", each_s=0.3)
     finally:
         cluster.cleanup()
@@ -132,7 +154,8 @@ def judge(checker: Path, directory: Path) -> bool:
         found = objections(facts, result)
         after = ", ".join(f"{name} {count}" for name, count in answers_after_fault(facts, result).items())
         print(f"  {facts.evidence or 'no fault'}; answers after that: {after}")
-        print(f"  {result['Answered']} answered calls, {result['Failed']} failed calls, {result['Events']} events")
+        counts = ", ".join(f"{result[key]} {what}" for key, (_, what) in COUNTS_MIN.items())
+        print(f"  {result['Answered']} answered calls, {result['Failed']} failed calls; {counts}")
     for objection in found:
         print(f"  FAILED: {objection}")
     if found:

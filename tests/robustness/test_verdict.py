@@ -14,14 +14,15 @@ from scripts.needs import ROOT
 
 from .run import KINDS, plan
 from .scenarios import SCENARIOS
-from .verdict import PARTS, Facts, objections
+from .verdict import COUNTS_MIN, PARTS, Facts, objections
 
-FACTS = Facts("n1 was killed", {"n1": 1, "n2": 2}, 500)
+FACTS = Facts("n1 was killed", {"n1": 1, "n2": 2}, 500, {"n1": "7", "n2": "7"})
 
 
 def result(answers: dict[str, int] | None = None, **statuses: str) -> dict[str, Any]:
     parts = {name: {"Status": statuses.get(name, "Success"), "Message": ""} for name in PARTS}
-    return {"Parts": parts, "AnsweredAfterFault": answers or {"1": 100, "2": 100}}
+    counts = {key: count_min for key, (count_min, _) in COUNTS_MIN.items()}
+    return {"Parts": parts, "AnsweredAfterFault": answers or {"1": 100, "2": 100}, **counts}
 
 
 def test_a_run_passes_with_four_successes_a_fault_and_enough_answers() -> None:
@@ -38,6 +39,19 @@ def test_each_part_must_be_a_success(part: str, status: str) -> None:
 def test_each_member_must_answer_after_the_fault(answers: dict[str, int]) -> None:
     (objection,) = objections(FACTS, result(answers))
     assert objection.startswith("n2 answered only")
+
+
+@pytest.mark.parametrize(("key", "what"), [("Writes", "writes"), ("OldReads", "old revisions"), ("Events", "events")])
+def test_a_part_that_had_too_little_to_check_fails_the_run(key: str, what: str) -> None:
+    for count in (0, result()[key] - 1):
+        (objection,) = objections(FACTS, result() | {key: count})
+        assert what in objection
+
+
+@pytest.mark.parametrize("hashes", [{"n1": "7", "n2": "8"}, {"n1": "7"}, {}])
+def test_all_members_must_end_with_the_same_hash(hashes: dict[str, str]) -> None:
+    (objection,) = objections(evolve(FACTS, hashes=hashes), result())
+    assert "hashes" in objection
 
 
 @pytest.mark.parametrize("change", [{"evidence": ""}, {"members": {}}, {"errors": ["n3 has crashed"]}])

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"time"
 
 	"go.etcd.io/etcd/tests/v3/robustness/model"
@@ -20,6 +21,8 @@ const searchTimeout = 5 * time.Minute
 type result struct {
 	Parts                    map[string]validate.Result
 	Answered, Failed, Events int
+	// The answered calls that changed a key, and those that returned the data of an earlier revision.
+	Writes, OldReads int
 	// By the member's id, in decimal.
 	AnsweredAfterFault map[uint64]int
 }
@@ -75,12 +78,32 @@ func count(reports []report.ClientReport, faultEnd time.Duration) result {
 				continue
 			}
 			found.Answered++
+			request := call.Input.(model.EtcdRequest)
+			if hasWritten(request, answer) {
+				found.Writes++
+			}
+			// "Compacted" is an answer too, but has no range. A read that names the newest revision is not old.
+			if answer.Range != nil && 0 < request.Range.Revision && request.Range.Revision < answer.Revision {
+				found.OldReads++
+			}
 			if call.Call > faultEnd.Nanoseconds() {
 				found.AnsweredAfterFault[uint64(answer.MemberID)]++
 			}
 		}
 	}
 	return found
+}
+
+// hasWritten says whether a transaction took a branch that writes. etcd's model records a put as a transaction too.
+func hasWritten(request model.EtcdRequest, answer model.MaybeEtcdResponse) bool {
+	if answer.Txn == nil {
+		return false
+	}
+	branch := request.Txn.OperationsOnSuccess
+	if answer.Txn.Failure {
+		branch = request.Txn.OperationsOnFailure
+	}
+	return slices.ContainsFunc(branch, func(one model.EtcdOperation) bool { return one.Type != model.RangeOperation })
 }
 
 func readJSON(path string, value any) error {
