@@ -330,8 +330,8 @@ def test_a_program_lives_through_a_restore_from_the_bucket(hosts: list[Host], tm
                 shutil.rmtree(host.place / "etc")
                 host.start("init", f"--from={folder}", f"--ca={tmp_path / 'saved'}")
                 host.tokens()
-                assert f"The newest backup is {folder}coord-" in host.log
                 until(old.check, WAIT_S, "the loss of the lock")
+            assert f"The newest backup is {folder}coord-" in host.log
             with pytest.raises(Compacted):
                 next(events)
         with shop.watch("shop/cfg/", prefix=True) as watch, shop.lock("shop/account") as new:

@@ -18,6 +18,7 @@ from coord.errors import FenceLost, InvalidArgument, LockLost, OutcomeUnknown, n
 from coord.protocol.ops import Op
 from simulators.nodes.scenarios import play
 from tests.simulation.test_jobs import on_a_node
+from tests.uninterrupted import uninterrupted
 
 DAY_S = 86_400
 
@@ -571,9 +572,10 @@ async def test_a_claim_whose_key_is_deleted_has_no_fence_and_no_success(client, 
     queue = await filled(client, b"a")
     with pytest.raises(LockLost):  # noqa: PT012
         async with queue.claim(session) as item:
-            await client.delete(item.key)
-            with pytest.raises(FenceLost):
-                await client.put("k", b"", fence=item)
+            with uninterrupted():
+                await client.delete(item.key)
+                with pytest.raises(FenceLost):
+                    await client.put("k", b"", fence=item)
     await client.put(b"q/held/record-" + item.key[-16:], b"{")
     assert await done(queue, session) == (b"a", 2)
 

@@ -12,6 +12,7 @@ import trio
 
 from coord.errors import LockLost
 from tests.client.recipes.blocking_rig import a_client, ended, in_thread, served, wait_until
+from tests.uninterrupted import uninterrupted
 
 
 def test_an_item_survives_a_loss_an_interrupt_and_an_error():
@@ -86,7 +87,7 @@ def test_a_claim_learns_that_its_key_was_put_without_its_lease():
     with served() as (_, listener), a_client(listener) as client, client.session() as session:
         queue = client.queue("q")
         queue.put(b"a")
-        with pytest.raises(LockLost, match="without its lease"), queue.claim(session) as item:  # noqa: PT012
+        with pytest.raises(LockLost, match="without its lease"), queue.claim(session) as item, uninterrupted():  # noqa: PT012
             client.put(item.key, b"by hand")
             assert item.lost.wait(5)
         with queue.claim(session, wait=5) as item:

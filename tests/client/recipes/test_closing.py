@@ -18,6 +18,7 @@ from coord.protocol.ops import Op
 from tests.client.recipes.async_rig import ONE, run_scenario
 from tests.client.recipes.blocking_rig import a_client, ended, in_thread, served, wait_until
 from tests.client.recipes.locks.session_pool.test_client_locks import hold
+from tests.uninterrupted import uninterrupted
 
 
 def test_holders_are_told_before_any_lease_is_revoked(monkeypatch):
@@ -187,7 +188,7 @@ def test_a_lost_lease_is_revoked_after_its_last_block_also_through_an_outage():
         with pytest.raises(coord.LockLost):
             async with client.lock("a") as lock:
                 lock._contender.lease_deadline.lose("its process was paused")
-                with trio.CancelScope(shield=True):
+                with trio.CancelScope(shield=True), uninterrupted():
                     await trio.sleep(30)
                     assert node.keys_below(b"") == [lock.key]
                     network.cut(ONE)

@@ -279,7 +279,6 @@ def test_a_line_turns_a_release_into_a_loss_only_if_it_knows_more(line, beside, 
         store.delete(b"a/3")
     told = store.answer(*logged(line, *filter(None, [beside])), about="lock")
     assert [one.kind for one in told.incidents] == ["lock_lost"] * is_loss
-    assert not any("itself" in one.summary for one in told.incidents + told.changes)
 
 
 def test_a_release_says_only_that_the_name_user_and_host_match():

@@ -8,6 +8,7 @@ import pytest
 
 from coord.errors import LeadershipLost, LockTimeout
 from tests.client.recipes.blocking_rig import a_client, ended, in_thread, served, wait_until
+from tests.uninterrupted import uninterrupted
 
 
 def test_candidates_are_elected_in_the_order_in_which_they_came() -> None:
@@ -76,9 +77,11 @@ def test_resigning_ends_the_leadership_and_the_block_raises_nothing() -> None:
 def test_a_leadership_that_was_lost_proclaims_nothing() -> None:
     with served() as (node, listener), a_client(listener) as client, a_client(listener, seed=2) as other:
         with pytest.raises(LeadershipLost, match="its key was deleted"), client.session() as session:
-            with session.lead("e", b"one") as leadership:
+            with session.lead("e", b"one") as leadership, uninterrupted():
                 other.delete(leadership.key)
-                leadership.proclaim(b"two")
+                with pytest.raises(LeadershipLost, match="its key was deleted"):
+                    leadership.proclaim(b"two")
+                assert node.keys_below(b"e/") == []
         assert node.keys_below(b"e/") == []
 
 

@@ -87,10 +87,12 @@ def test_a_loss_cancels_the_block(client, backend, how):
     }
 
     async def main():
-        with anyio.fail_after(5), pytest.raises(LockLost):
+        with anyio.fail_after(5) as deadline, pytest.raises(LockLost):
             async with client.lock("a") as lock:
                 losses[how](lock)
                 await anyio.sleep_forever()
+        # The block would also raise `LockLost` if only the deadline had ended it.
+        assert not deadline.cancel_called
         await anyio.sleep(0.01)
 
     anyio.run(main, backend=backend)

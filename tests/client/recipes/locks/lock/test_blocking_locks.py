@@ -17,6 +17,7 @@ from coord.client.recipes.session.sync import BlockingSession
 from coord.client.sync.client import BlockingClient
 from coord.errors import FenceLost, LockLost, LockTimeout, SessionLost
 from tests.client.recipes.blocking_rig import ManualClock, a_client, ended, in_thread, pool_in, served, wait_until
+from tests.uninterrupted import uninterrupted
 
 
 def test_a_session_is_a_lease_that_lives_as_long_as_its_block() -> None:
@@ -87,7 +88,7 @@ def test_a_session_that_is_not_renewed_in_time_is_lost() -> None:
     with served() as (node, listener), a_client(listener, clock=clock) as client:
         with client.session(ttl=9) as session:
             # The end of the block raises as well, for work that never checked the lock.
-            with pytest.raises(LockLost, match="no renewal"), session.lock("a") as lock:
+            with pytest.raises(LockLost, match="no renewal"), session.lock("a") as lock, uninterrupted():
                 node.is_silent = True
                 clock.now += 9 - 0.9 - 0.001
                 lock.check()
@@ -109,7 +110,7 @@ def test_a_queued_write_is_not_sent_once_the_lock_is_lost() -> None:
     """S24: the lock is checked again directly before the write is sent."""
     clock = ManualClock()
     with served() as (node, listener), a_client(listener, clock=clock) as client, client.session(ttl=9) as session:
-        with pytest.raises(LockLost), session.lock("a") as lock:
+        with pytest.raises(LockLost), session.lock("a") as lock, uninterrupted():
             frames = len(node.frames)
             is_free = threading.Event()
             client._driver.post(lambda: is_free.wait(5))  # the client's thread is busy
@@ -136,7 +137,7 @@ def test_a_loss_wakes_waiting_threads() -> None:
     clock = ManualClock()
     with served() as (node, listener), a_client(listener, clock=clock) as client:
         with pytest.raises(LockLost, match="its lease has expired or was revoked"), client.session(ttl=9) as session:
-            with session.lock("a") as lock:
+            with session.lock("a") as lock, uninterrupted():
                 seen = lock.lost
                 with listener.lock:
                     node.expire(session.lease)
@@ -148,7 +149,7 @@ def test_a_loss_wakes_waiting_threads() -> None:
 def test_the_holder_learns_that_its_key_was_deleted() -> None:
     with served() as (node, listener), a_client(listener) as client, a_client(listener, seed=2) as other:
         with pytest.raises(LockLost, match="its key was deleted"), client.session() as session:
-            with session.lock("a") as lock:
+            with session.lock("a") as lock, uninterrupted():
                 # The watch on the key starts a moment later, and still sees this earlier deletion.
                 other.delete(lock.key)
                 assert lock.lost.wait(5)
@@ -164,7 +165,7 @@ def test_the_holder_learns_that_its_key_was_put_without_its_lease() -> None:
             pytest.raises(LockLost, match="its key was overwritten by a put without its lease"),
             client.session() as session,
         ):
-            with session.lock("a") as lock:
+            with session.lock("a") as lock, uninterrupted():
                 exported = lock.export()
                 other.put(lock.key, b"by hand")
                 assert lock.lost.wait(5)

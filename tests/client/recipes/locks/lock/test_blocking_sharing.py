@@ -17,6 +17,7 @@ from coord.client.sync.client import BlockingClient
 from coord.errors import ClientClosed, LockLost, LockTaken, OwnershipLost, SessionLost
 from tests.client.recipes.blocking_rig import a_client, ended, in_thread, served, wait_until
 from tests.client.recipes.machine_node import MachineNode
+from tests.uninterrupted import uninterrupted
 
 Make = Callable[[BlockingSession], AbstractContextManager[Any]]
 OWNINGS: dict[str, Make] = {
@@ -225,7 +226,7 @@ def test_locks_are_left_in_any_order() -> None:
 def test_a_loss_is_reported_only_to_the_holder() -> None:
     with a_session() as (_, client, session):
         shared: Any = session.lock("a")
-        with pytest.raises(LockLost, match="deleted"), shared as first:
+        with pytest.raises(LockLost, match="deleted"), shared as first, uninterrupted():
             client.delete(first.key)
             assert first.lost.wait(5)
         with shared as second:

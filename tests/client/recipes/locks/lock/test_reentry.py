@@ -11,6 +11,7 @@ import trio
 from coord import LockLost, LockTaken
 from tests.client.recipes.async_rig import run_scenario
 from tests.client.recipes.locks.session_pool.test_client_locks import hold
+from tests.uninterrupted import uninterrupted
 
 KINDS = {
     "lock": lambda source, **options: source.lock("a", **options),
@@ -102,8 +103,8 @@ def test_a_loss_ends_the_inner_block_too_and_no_block_enters_after_it():
         (client,) = opened
         with pytest.raises(LockLost, match="deleted"):
             async with client.lock("a") as outer, client.lock("a", reentrant=True) as inner:
-                await client.delete(outer.key)
-                with trio.CancelScope(shield=True):
+                with trio.CancelScope(shield=True), uninterrupted():
+                    await client.delete(outer.key)
                     await trio.sleep(1)
                     with pytest.raises(LockLost, match="deleted"):
                         inner.check()
