@@ -121,7 +121,7 @@ class Election(Part):
         with trio.move_on_after(self.options.election_s):
             while self._needs_successor:
                 await self._wait_for_transfer()
-                if self._needs_successor and self.hand_over():
+                if self.hand_over():
                     await self._wait_for_transfer()
                 # If this member still leads, nobody could take over. Followers that are stopping too decline at once,
                 # so asking again without a pause would flood the log.
