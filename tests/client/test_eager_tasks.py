@@ -8,6 +8,7 @@ from contextlib import suppress
 import pytest
 
 from coord.runtime.on_asyncio.loop import ASYNCIO
+from coord.runtime.on_asyncio.tasks import has_started
 from simulators.loops.virtual import run_on_asyncio
 from tests.client.test_asyncio import run_scenario
 
@@ -60,7 +61,10 @@ def test_the_factory_makes_each_task_which_begins_in_order_once_its_creator_yiel
             ASYNCIO.spawn(note, "background task")
             nursery.start_soon(note, "child")
             steps.append("creator")
+            (child,) = nursery.child_tasks
+            assert not has_started(child)
         assert steps == ["made", "made", "creator", "background task", "child"]
+        assert has_started(child)
 
     run_on_asyncio(main)
 
