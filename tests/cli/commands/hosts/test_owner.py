@@ -8,6 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
+from attrs import evolve
 
 from coord.cli.commands.nodes.serve import make_certificate
 from coord.cli.main import main
@@ -18,6 +19,7 @@ from coord.store.data_directory import write_lineage
 from coord.store.lineage import Lineage
 from coord.tools.setup import steps
 from coord.tools.setup.host import Host
+from coord.tools.setup.systemd import Systemd
 from tests.cli.commands.backups.test_recover import Terminal
 from tests.cli.commands.hosts.test_init_from import HOME, Capture, backup, init, starts  # noqa: F401
 from tests.store.offline.directories import make_directory
@@ -129,6 +131,7 @@ def test_a_declined_recovery_changes_no_owner(member: Owners, monkeypatch: pytes
 def test_a_recovery_that_may_not_change_owners_changes_nothing(member: Owners, capsys: Capture) -> None:
     member.refused_below = HOME
     before = files_of(NODE_USER)
+    (HOME / "data/store/data.copy.owner").touch()  # from an earlier attempt that was killed
     assert main(RECOVER) == 1
     assert "cannot be given to the node's user" in capsys.readouterr().err
     assert (files_of(0), files_of(NODE_USER)) == (set(), before)
@@ -141,19 +144,29 @@ def test_a_refusal_outside_the_data_directory_is_only_a_warning(member: Owners, 
     assert files_of(0) == {"setup.json"}
 
 
-def test_a_resume_gives_its_request_to_the_owner_of_dir(member: Owners, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize(("flag", "user"), [(f"--dir={HOME}", NODE_USER), (f"--data-dir={HOME}/data", OTHER_USER)])
+def test_a_resume_gives_its_request_to_the_nodes_user(
+    member: Owners, monkeypatch: pytest.MonkeyPatch, flag: str, user: int
+) -> None:
     def as_node(*_: object) -> Lineage:
         seen.append((HOME / "data/resume").stat().st_uid)
         return Lineage()
 
     seen: list[int] = []
     write_lineage(RealDisk(), HOME / "data/lineage", Lineage(stopped=7))
-    member.give_all(HOME / "data", 0)
+    member.give_all(HOME / "data", OTHER_USER)
     monkeypatch.setattr("coord.store.offline.resume.read_lineage", as_node)
     lock = RealDisk().lock(HOME / "data/lock")
-    assert main(["recover", "--resume", f"--dir={HOME}"]) == 0
+    assert main(["recover", "--resume", flag]) == 0
     lock.release()
-    assert seen == [NODE_USER]
+    assert seen == [user]
+
+
+def test_with_systemd_the_settings_stay_roots(member: Owners, starts: list[Host]) -> None:  # noqa: F811
+    host = evolve(starts[0], systemd=Systemd(Path.cwd()))
+    with host.keeping_owner():
+        write_atomically(HOME / "coord.toml", "", 0o644)
+    assert (files_of(0), HOME.stat().st_uid) == ({"coord.toml"}, NODE_USER)
 
 
 def test_a_plain_init_changes_no_owner(
