@@ -23,6 +23,7 @@ import tempfile
 import time
 from contextlib import suppress
 from datetime import datetime
+from functools import partial
 from pathlib import Path
 
 import trio
@@ -62,8 +63,8 @@ def elected_at(node: Server, since: float) -> float | None:
 def election_ms(holders: int, environ: dict[str, str]) -> float:
     with tempfile.TemporaryDirectory(prefix="coord-bench-") as directory:
         flags = "--log-format=json", *secured.node_flags()
-        options = {"flags": flags, "scheme": "https", "ca_file": os.environ[secured.CA]}
-        cluster = Cluster([Server(Path(directory, name), name, **options) for name in ("n1", "n2", "n3")])
+        server = partial(Server, flags=flags, scheme="https", ca_file=os.environ[secured.CA])
+        cluster = Cluster([server(Path(directory, name), name) for name in ("n1", "n2", "n3")])
         try:
             cluster.start()
             leader = cluster.leader()
@@ -79,7 +80,8 @@ def election_ms(holders: int, environ: dict[str, str]) -> float:
                     time.sleep(OUTAGE_S)
                     began = time.time()
                     stopped.send(signal.SIGCONT)
-                    return 1000 * (until(lambda: elected_at(reached, began), 60, "a leader", each_s=0.5) - began)
+                    ended: float = until(lambda: elected_at(reached, began), 60, "a leader", each_s=0.5)
+                    return 1000 * (ended - began)
                 finally:
                     load.kill()
         finally:
@@ -98,7 +100,7 @@ def main() -> None:
         trio.run(hold, options.hold, options.holders)
         return
     with tempfile.TemporaryDirectory(prefix="coord-bench-") as directory, secured.with_tls(Path(directory)):
-        sides = {"no holders": (0, {}), "this client": (options.holders, {})}
+        sides: dict[str, tuple[int, dict[str, str]]] = {"no holders": (0, {}), "this client": (options.holders, {})}
         if options.earlier:
             source = source_of(options.earlier, Path(directory, "earlier"))
             sides[f"client of {options.earlier}"] = options.holders, {"PYTHONPATH": str(source)}

@@ -7,8 +7,9 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from functools import partial
 from itertools import permutations
-from typing import Final
+from typing import Any, Final
 
 import trio
 
@@ -113,6 +114,16 @@ async def a_write_follows_an_answer(cluster: Cluster) -> None:
         assert trio.current_time() - began < 0.2, "a write has waited at an isolated member"
 
 
+async def an_increment_finds_another_member(cluster: Cluster) -> None:
+    """An increment leaves an isolated member as promptly as a put does."""
+    leader, victim, _ = await others(cluster)
+    async with _balancer(cluster, victim, leader).client() as client:
+        await client.increment("n")
+        _isolate(cluster, victim)
+        await cluster.advance(_NOTICED_S)
+        assert await client.increment("n", timeout=1) == 2
+
+
 async def a_disk_stalls(cluster: Cluster) -> None:
     """S54: a member that sends its clients away because of its disk still renews leases, so it is not isolated."""
     _, victim, _ = await others(cluster)
@@ -140,7 +151,7 @@ async def a_hello_is_stale(cluster: Cluster) -> None:
         await cluster.advance(_NOTICED_S)
         link.send(client_protocol.hello("raw", 0, version))
         _isolate(cluster, victim)
-        messages = []
+        messages: list[Any] = []
         with trio.move_on_after(_NOTICED_S):
             while True:
                 messages += map(decode, await link.recv_many())
@@ -192,7 +203,7 @@ async def the_quorum_was_lost_long_before(cluster: Cluster) -> None:
         await adder.increment("n")
         cluster.partition()
         await cluster.advance(10)
-        for call in lambda: putter.put("k", b""), lambda: adder.increment("n"):
+        for call in partial(putter.put, "k", b""), partial(adder.increment, "n"):
             try:
                 await call()
             except ApiError as error:
@@ -209,6 +220,7 @@ ISOLATION_SCENARIOS: Final[dict[str, Scenario]] = {
         all_links_are_slow,
         the_healthy_member_is_far,
         a_write_follows_an_answer,
+        an_increment_finds_another_member,
         a_disk_stalls,
         a_hello_is_stale,
         no_member_has_a_leader,
