@@ -8,7 +8,7 @@ import pytest
 
 from coord import __version__
 from coord.codec import encode
-from coord.protocol.entries import ENTRY_FORMAT, encode_entry, encode_version
+from coord.protocol.entries import ENTRY_FORMAT, encode_entry, encode_floor, encode_version
 from coord.protocol.features import NEWEST
 from coord.protocol.ops import EntryKind
 from coord.store.offline.replay import RestorePoint
@@ -112,3 +112,15 @@ def test_a_backup_from_after_going_back_needs_no_newer_release(tmp_path: Path) -
     files = archive(history, tmp_path / "archive", (1, 10))
     assert moved(file, files, RestorePoint(time_ms=history.times[9]), tmp_path / "1").revision == history.revisions[9]
     assert moved(file, files, RestorePoint(), tmp_path / "2").revision == history.revisions[10]
+
+
+def test_a_known_version_and_other_commands_do_not_stop_a_replay(tmp_path: Path) -> None:
+    history = History()
+    history.put(b"before")
+    history.apply(encode_version(NEWEST))
+    while history.machine.revision <= NEWEST:
+        history.put(b"between")
+    history.apply(encode_floor(NEWEST + 1))
+    history.put(b"after")
+    reached = moved(*files_of(history, tmp_path, 2), RestorePoint(), tmp_path / "1")
+    assert reached.revision == history.machine.revision == NEWEST + 2
