@@ -95,6 +95,15 @@ def test_opening_a_file_changes_no_owner(data: Path, root: Owners) -> None:
     assert (data / LOCK_NAME).stat().st_uid == 0
 
 
+@pytest.mark.parametrize("name", ["certificates/node.key", "events", "addresses"])
+def test_a_recovery_hands_over_what_the_node_keeps_beside_its_data(data: Path, name: str) -> None:
+    (data / name).parent.mkdir(exist_ok=True)
+    (data / name).touch()
+    assert users_in(data) == {0, NODE_USER}
+    recovered(data)
+    assert users_in(data) == {NODE_USER}
+
+
 def test_a_recovery_gives_nothing_to_root(data: Path, root: Owners) -> None:
     root.give_all(data, 0)
     root.give(data / "identity")

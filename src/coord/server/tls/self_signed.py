@@ -15,6 +15,7 @@ from attrs import field, frozen
 from coord.config import ServeConfig
 from coord.errors import ConfigError
 from coord.protocol.ca_state import CaState
+from coord.store.data_directory import CERTIFICATES_NAME
 from coord.transport.tls.certificate import normalize_host, read_certificate
 
 RENEW_DAYS: Final = 30
@@ -91,7 +92,7 @@ class SelfSignedCertificate:
 
     @property
     def _directory(self) -> Path:
-        return Path(self.config.data_dir).absolute() / "certificates"
+        return Path(self.config.data_dir).absolute() / CERTIFICATES_NAME
 
     def _is_valid(self, hosts: frozenset[str], days: int) -> bool:
         try:

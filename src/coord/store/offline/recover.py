@@ -19,8 +19,10 @@ from coord.helpers.ownership import hand_over, new_owner, node_owner
 from coord.protocol.entries import Member, Membership
 from coord.raft.types import HardState
 from coord.store.data_directory import (
+    CERTIFICATES_NAME,
     LINEAGE_NAME,
     LOG_NAME,
+    NO_DATA,
     OWN_NAMES,
     STORE_NAME,
     finish_lineage,
@@ -114,7 +116,8 @@ def _hand_over_existing(path: Path) -> None:
     # With `--dir`, the data directory itself may be a copy that root has made. The top of a volume keeps its owner.
     if node_owner(path, path / STORE_NAME).user != owner.user:
         hand_over(path, owner)
-    for own in (one for one in path.iterdir() if one.name in OWN_NAMES or one.stem == LINEAGE_NAME):
+    names = {*OWN_NAMES, *NO_DATA, CERTIFICATES_NAME}
+    for own in (one for one in path.iterdir() if one.name in names or one.stem == LINEAGE_NAME):
         for each in (own, *(() if own.is_symlink() else own.rglob("*"))):
             hand_over(each, owner)
 
