@@ -115,7 +115,7 @@ def _hand_over_existing(path: Path) -> None:
         return
     # With `--dir`, the data directory itself may be a copy that root has made. The top of a volume keeps its owner.
     if node_owner(path, path / STORE_NAME).user != owner.user:
-        hand_over(path, owner)
+        hand_over(path.resolve(), owner)
     names = {*OWN_NAMES, *NO_DATA, CERTIFICATES_NAME}
     for own in (one for one in path.iterdir() if one.name in names or one.stem == LINEAGE_NAME):
         for each in (own, *(() if own.is_symlink() else own.rglob("*"))):

@@ -118,6 +118,14 @@ def test_a_recovery_gives_a_copied_data_directory_to_the_owner_of_dir(member: Ow
     assert users_in(HOME) == {NODE_USER}
 
 
+def test_a_recovery_hands_over_a_copy_to_which_the_data_directory_links(member: Owners) -> None:
+    copy = (HOME / "data").rename(HOME.with_name("copy")).resolve()
+    (HOME / "data").symlink_to(copy)
+    member.give_all(copy, 0)
+    assert main(RECOVER) == 0
+    assert {copy.stat().st_uid, *users_in(copy)} == {NODE_USER}
+
+
 @pytest.mark.parametrize("top", [NODE_USER, 0])
 def test_a_declined_recovery_changes_no_owner(member: Owners, monkeypatch: pytest.MonkeyPatch, top: int) -> None:
     member.give(HOME, top)
