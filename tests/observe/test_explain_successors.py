@@ -25,7 +25,8 @@ def stopped_story() -> Story:
 def test_members_that_stop_for_another_cluster_are_one_incident_with_the_remedy() -> None:
     (incident,) = read(stopped_story().lines)[0]
     assert (incident.kind, incident.began_s, incident.ended_s) == ("cluster_stopped", 1010.2, None)
-    assert incident.summary.startswith("n1 and n2 stopped serving, because cluster c2 has replaced this cluster.")
+    assert incident.summary.startswith("n1 and n2 stopped serving, because cluster c2 was chosen to serve instead of")
+    assert "stops serving in favor of cluster c2" in [one["says"] for one in incident.evidence]
     assert "Move its data away" in incident.advice
 
 

@@ -114,7 +114,8 @@ _warn("cluster.successor.met",
       "cannot reach the other cluster, or does not know its key: stop it manually.",
       old=ID, new=ID, url=TEXT)
 _error("node.cluster.stopped",
-       "This member has stopped serving clients, because another cluster has replaced its cluster. Its data is kept.",
+       "This member has stopped serving clients, because another cluster was chosen to serve instead of its own. "
+       "Its data is kept.",
        stopped=ID, chosen=ID, reason=TEXT, remedy=TEXT)
 _info("node.cluster.restored", "The node is starting for the first time after a restore or a recovery.", revision=INT)
 _warn("node.cluster.resumed",
@@ -294,7 +295,7 @@ _warn("node.service.suspended",
 _warn("node.disk.stuck", "A disk write has been running for `ms`, and has still not completed.", file=TEXT, ms=FLOAT)
 _warn("cluster.leader.missing",
       "For an election timeout or longer, this member has had no leader, or none that confirms its linearizable "
-      "reads. It cannot reach the members in `missing`.",
+      "reads. If there are members that it cannot reach, `missing` lists them.",
       ms=FLOAT, missing=TEXTS, reason=TEXT)
 _info("cluster.version.changed",
       "The cluster version changed. From now on, members may write the data formats of this `release`, and nodes of "
@@ -398,8 +399,10 @@ _warn("peer.process.gone", "A member's process has died: its connection broke, a
 _error("peer.link.refused", "A member refused this node's connection. `reason` says what to do.",
        member=ID, name=TEXT, code=TEXT, reason=TEXT)
 _warn("peer.hello.refused",
-      "This node refused a connection at its peer port during the handshake between members. `reason` says why.",
-      peer=TEXT, member=ID, name=TEXT, code=TEXT, reason=TEXT)
+      "This node refused a connection at its peer port during the handshake between members. `reason` says why. If "
+      "the member's disk was rolled back or its log has lost entries, `can_rejoin` says whether the member can rejoin "
+      "by itself.",
+      peer=TEXT, member=ID, name=TEXT, code=TEXT, reason=TEXT, can_rejoin=BOOL)
 _info("peer.member.moved",
       "A member no longer responds at its known address, but has proved its identity with its registered key at a new "
       "one. This node now connects to the new address, and the leader records it in the Raft log.",
@@ -820,7 +823,7 @@ CONDITIONS: Final[dict[str, Condition]] = {
     "peer.link.failed": Condition(("member", "error"), ("peer.link.opened",)),
     "peer.link.refused": Condition(("member", "code"), ("peer.link.opened",)),
     "peer.link.congested": Condition(("member",)),
-    "peer.hello.refused": Condition(("peer", "member", "code")),
+    "peer.hello.refused": Condition(("peer", "member", "code", "can_rejoin")),
     "cluster.successor.met": Condition(("old", "new", "url")),
     "peer.member.copied": Condition(("boot",)),
     "peer.lookup.failed": Condition(("host",)),

@@ -414,7 +414,7 @@ def _check_sender(hello: Hello, local: LocalView, responder: Responder | None) -
         return Refusal(
             RefusalCode.LOST_ENTRIES,
             f"the log of member {member:x} ends at index {hello.last_index}, and is missing an entry that the "
-            "member has acknowledged: its disk was rolled back to an older copy; "
+            "member has acknowledged: its disk was rolled back, or files of its log were deleted; "
             f"{_rejoin_remedy(member, hello.evidence)}",
         )
     return None
@@ -532,9 +532,18 @@ def _was_published_since(evidence: RollbackEvidence | None, local: LocalView) ->
 def _rejoin_remedy(member: int, evidence: RollbackEvidence | None) -> str:
     """Return the advice, for a refusal text, on how a rolled-back member can rejoin.
 
-    A member of the first release sends no `evidence`. It cannot rejoin by itself, and stops instead.
+    A member sends no `evidence` if it runs the first release, or if it has no log at all. It cannot rejoin by itself,
+    and stops instead.
     """
     return _REJOINS if evidence is not None else _CANNOT_REJOIN.format(_REMEDY.format(member))
+
+
+def can_rejoin(hello: Hello, refusal: Refusal) -> bool | None:
+    """Return whether a refused member can rejoin by itself, as `_rejoin_remedy` tells it.
+
+    Return None if the refusal is not about a rollback or lost entries.
+    """
+    return hello.evidence is not None if refusal.code in ROLLBACK_CODES else None
 
 
 def _check_joiner(hello: Hello, local: LocalView) -> int | Refusal:

@@ -89,6 +89,12 @@ EVENTS_MAX: Final = 10_000
 """The most events that are kept in one pool. The events about the state of members, links and leaders share one pool,
 and every other event type has its own."""
 _STATE: Final = ("node.id", "node.s", "node.p", "peer.link.", "peer.process.", "raft.leader.", "raft.election.won")
+_COMPACTIONS: Final = (
+    "store.compaction.started",
+    "store.compaction.finished",
+    "client.history.compacted",
+    "compaction.history.dropped",
+)
 _NODES_MAX: Final = 64
 _POOLS_MAX: Final = 256
 _FAULTS_MAX: Final = 5
@@ -128,6 +134,8 @@ class Explainer:
         """The collected events, in size-limited pools by event type, so that a flood of one type cannot evict the
         others."""
         self._dropped_until_s: dict[str, float] = {}
+        self._compact_revisions: dict[str, int] = {}
+        """The highest compacted revision of each cluster. A compaction counts even if it came after `until_s`."""
         self.present: dict[str, Present] = {}
         """The live status of each cluster, by cluster id. A caller that has queried the running nodes fills this in."""
         self.unseen: list[str] = []
@@ -168,6 +176,9 @@ class Explainer:
 
     def _add(self, node: str, read: Line, at_s: float) -> None:
         name, logged_s, cluster, seq, line = read
+        if name in _COMPACTIONS and (cluster in self._compact_revisions or len(self._compact_revisions) < _POOLS_MAX):
+            known = self._compact_revisions.get(cluster, 0)
+            self._compact_revisions[cluster] = max(known, read_seq(line.get("revision")))
         if min(at_s, logged_s) > self._until_s + _MARGIN_S:
             return
         level = level_of(name, line)
@@ -282,8 +293,12 @@ class Explainer:
             event.at_s = event.logged_s - offsets.get(event.node, 0.0) - event.seconds("quiet_ms")
         yield
         logs = Logs(name, cluster, Coverage(cluster.runs, offsets, kept_since_s), offsets)
+        logs.compact_revision = self._compact_revisions.get(name, 0)
         self.notes += [jump.note(offsets.get(jump.node, 0.0)) for jump in jumps]
-        logs.has_quorum_now = self.present[name].has_quorum if name in self.present else None
+        if now := self.present.get(name):
+            logs.has_quorum_now = now.has_quorum
+            logs.answering_now = now.answering
+            logs.unhealthy_now = now.unhealthy
         yield
         for before, until_s in hidden_gaps(logs) if rules is RULES else ():
             logs.coverage.add_gap(before.node, before.at_s, until_s)

@@ -105,6 +105,8 @@ class Finding:
     is_minor: bool = False
     links: frozenset[frozenset[str]] = frozenset()
     """The pairs of members that could not communicate with each other."""
+    witnesses: frozenset[str] = frozenset()
+    """For a break of unknown cause, the members that have logged it and have not logged its end."""
     length: str = ""
     """A sentence on how long the fault lasted or how often it recurred. The summary shows it after `cause`."""
     times: tuple[Interval, ...] = ()
@@ -155,6 +157,12 @@ class Logs:
         self.has_quorum_now: bool | None = None
         """Whether the cluster has a quorum right now according to the running nodes, or None if they were not
         queried."""
+        self.answering_now: frozenset[str] = frozenset()
+        """The members that have just answered the command. Empty if the running nodes were not queried."""
+        self.unhealthy_now: frozenset[str] = frozenset()
+        """Those of `answering_now` that have a problem."""
+        self.compact_revision = 0
+        """The highest revision up to which the logs show that the history has been compacted."""
         self.findings: list[Finding] = []
         self._about: dict[str, list[Finding]] = defaultdict(list)
         self._named: dict[str, list[Event]] = defaultdict(list)

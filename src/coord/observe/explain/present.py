@@ -30,6 +30,11 @@ class Present:
     alarms: frozenset[tuple[str, str]]
     answering: frozenset[str]
 
+    @property
+    def unhealthy(self) -> frozenset[str]:
+        """The members that answer, but have a problem."""
+        return frozenset(name for name in self.answering if self.problems.get(name))
+
     def shows(self, finding: Finding) -> bool | None:
         """Return whether the fault in `finding` is still present, or None if the live status cannot tell."""
         if finding.kind == "quorum_lost":
@@ -40,6 +45,9 @@ class Present:
             return False
         if finding.node and self.problems.get(finding.node):
             return True
+        if finding.witnesses & self.unhealthy:
+            # The health of the member that was missed says nothing about its link to the member that missed it.
+            return None
         return False if finding.kind in _OF_MEMBER and self.has_quorum and finding.node in self.problems else None
 
 

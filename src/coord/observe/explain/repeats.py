@@ -139,5 +139,6 @@ def _join(logs: Logs, series: list[Finding]) -> Finding:
         elections=[event for one in series for event in one.elections],
         length=length,
         lasting=first.lasting,
+        witnesses=frozenset(name for one in series for name in one.witnesses),
         times=joined(Interval(one.began_s, ends_s[one]) for one in proven),
     )

@@ -8,7 +8,7 @@ from math import inf
 from typing import Final
 
 from coord.observe.explain.event import ERRORS, LINK_UP, STARTED, Event
-from coord.observe.explain.logs import AT, Finding, Logs, runs
+from coord.observe.explain.logs import AT, Finding, Logs, RiskyAdvice, runs
 from coord.observe.explain.rules.times import SETTLING_S
 from coord.reasons import ReasonCode
 
@@ -129,7 +129,7 @@ def lost_disks(logs: Logs) -> Iterator[Finding]:
 
 
 def rollbacks(logs: Logs) -> Iterator[Finding]:
-    """Yield a `disk_rollback` finding for each member that started on an older copy of its disk."""
+    """Yield a `disk_rollback` finding for each member that started on an older disk, or has lost log entries."""
     about: dict[str, list[Event]] = defaultdict(list)
     own = [start for what, start in _own_proofs(logs) if what == "older"]
     for event in sorted([*own, *logs.named("node.past.lost", "peer.hello.refused")], key=AT):
@@ -146,30 +146,57 @@ def rollbacks(logs: Logs) -> Iterator[Finding]:
                 ended_s = finding.ended_s
 
 
+def _refusals(logs: Logs, name: str, since_s: float, until_s: float) -> list[Event]:
+    """Return the lines in which other members refuse the member `name` for a rollback or for lost entries."""
+    refusals = logs.named("peer.hello.refused", since_s=since_s, until_s=until_s)
+    return [one for one in refusals if logs.other(one) == name and one.text("code") in _ROLLBACK_CODES]
+
+
 def _rollback(logs: Logs, name: str, run: list[Event]) -> Finding:
-    cause = f"{name} started on an older copy of its disk."
+    began_s = run[0].at_s
     ended_s = run[-1].at_s
+    back = []
     if noticed := [one for one in run if one.name != STARTED and one.text("code") != "returning"]:
         later = logs.named("node.past.regained", "cluster.member.published", *LINK_UP, since_s=noticed[-1].at_s)
         back = [one for one in later if (logs.other(one) or one.node) == name][:1]
-        cause += " The other members accepted it again." if back else ""
         ended_s = max(ended_s, back[0].at_s) if back else inf
-        run = run + back
-    advice = (
-        f"Find out what rolled back the disk of {name}, such as a VM snapshot. Use 'coord snapshot' for backups "
-        "instead."
-    )
+    refusals = _refusals(logs, name, began_s, ended_s)
+    own = logs.named("peer.link.refused", since_s=began_s - SETTLING_S, until_s=run[-1].at_s + SETTLING_S)
+    if any(one.text("code") == "lost-entries" for one in (*run, *(one for one in own if one.node == name))):
+        cause = f"{name} has lost entries of its log."
+        advice = f"Find out whether the disk of {name} was rolled back, or files of its log were deleted."
+    else:
+        cause = f"{name} started on an older copy of its disk."
+        advice = (
+            f"Find out what rolled back the disk of {name}, such as a VM snapshot. Use 'coord snapshot' for backups "
+            "instead."
+        )
+    # Releases up to 0.10 do not log `can_rejoin`. The newest line counts, because the operator may have changed the
+    # member's files or release between two starts.
+    verdict = next((one for one in reversed(refusals) if isinstance(one.line.get("can_rejoin"), bool)), None)
+    lasting = "The logs do not show that it has ended."
+    remedy = ""
+    if verdict is not None and not verdict.line["can_rejoin"]:
+        cause += f" {verdict.node} found that it cannot rejoin by itself."
+        remedy = RiskyAdvice(f"{verdict.node} says: {verdict.text('reason').rstrip('.')}.")
+    elif verdict is not None or (noticed and not refusals):
+        lasting = "It cannot vote until the other members accept it."
+    elif refusals:
+        remedy = f"The reason for the refusal says what to do, and --verbose shows it. {advice}"
+    # A member that was removed and added again has the same name, but a new id.
+    if back and all(back[0].text("member") in ("", one.text("member")) for one in refusals):
+        cause += " The other members accepted it again."
     alone = frozenset({name})
-    lasting = "It cannot vote until the other members accept it."
     return Finding(
         kind="disk_rollback",
         node=name,
-        began_s=run[0].at_s,
+        began_s=began_s,
         ended_s=ended_s,
         cause=cause,
         advice=advice,
-        events=run,
+        events=run + back,
         members=alone,
         away=alone,
         lasting=lasting,
+        remedy=remedy,
     )

@@ -285,7 +285,9 @@ def leader_changes(logs: Logs) -> Iterator[Finding]:
                 is_change=True,
             )
         elif lost and not logs.is_removed(old, lost_s):
-            advice = f"Run 'coord explain' with the logs of all members, especially that of {old}."
+            advice = f"Check the host and the network of {old}."
+            if unread := sorted({old, *logs.voters(lost_s)} - logs.nodes):
+                advice = f"Run 'coord explain' with the {'logs' if unread[1:] else 'log'} of {listed(unread)} too."
             summary = f"{change} Cause unknown."
             yield Finding(
                 kind="unknown",

@@ -342,7 +342,8 @@ def _without_log(logs: Logs, name: str, outages: list[Outage]) -> Finding:
     is_timed = ended_s < inf and all(logs.is_unbroken(one.events) for one in outages)
     cause += f" for {span(ended_s - began_s)}." if is_timed and any(map(is_link_up, events)) else "."
     kind = "unknown"
-    advice = f"Check that {name} is running and reachable, and run 'coord explain' with its log too."
+    advice = f"Check that {name} is running and reachable"
+    advice += "." if name in logs.nodes else ", and run 'coord explain' with its log too."
     is_mute = not has_campaigned and not logs.has_logged(name, began_s + 1, ended_s)
     is_missed_by_all = {one.events[0].node for one in outages} >= logs.voters(began_s) - {name}
     if dials == {True} and ends == {"silent"} and is_mute and is_missed_by_all:
@@ -358,9 +359,12 @@ def _without_log(logs: Logs, name: str, outages: list[Outage]) -> Finding:
         )
         cause += f" Cause unknown: no log line from {name} shows whether its process or the network failed."
     alone = frozenset({name})
-    # Leave `links` empty for a member that is not back, so that the finding is not merged into a series of link
-    # failures. The member may have died, and the series would hide that.
-    links = _pairs(outages) if kind == "unknown" and ended_s < inf else frozenset()
+    unended = [one.events[0] for one in outages if one.ended_s == inf and kind == "unknown"]
+    # A finding with `links` can be merged into a series of link failures. A member that is neither back nor answering
+    # may have died, and the series would hide that. A break whose end may merely be missing from the log stays apart
+    # too, so that the live status can end it.
+    is_current = any(_is_open(logs, one) or one.node in logs.unhealthy_now for one in unended)
+    is_of_link = ended_s < inf or (name in logs.answering_now and is_current)
     return Finding(
         kind=kind,
         node=name,
@@ -372,5 +376,6 @@ def _without_log(logs: Logs, name: str, outages: list[Outage]) -> Finding:
         members=alone,
         away=alone,
         lasting="It is still ongoing.",
-        links=links,
+        links=_pairs(outages) if kind == "unknown" and is_of_link else frozenset(),
+        witnesses=frozenset(one.node for one in unended),
     )

@@ -34,6 +34,7 @@ _SHUTDOWN_S: Final = 2.0
 _SETUP_S: Final = 5.0
 _FINISHED: Final = "node.shutdown.finished"
 _ADD_LOG: Final = "Run 'coord explain' with the complete log of {0}."
+_ASK_HOST: Final = "Check on the host of {0} why its process exited."
 _READ_LOG: Final = "Read the last lines of the log of {0}, and fix the problem that they report."
 _LOOK_AT_HOST: Final = (
     "Check on the host of {0} whether the process was killed, memory ran out (dmesg), or the host rebooted."
@@ -126,7 +127,7 @@ def _ended(logs: Logs, down: Downtime) -> Finding:
         # Until then, the process may have been running behind a partition.
         began_s = max(began_s, first.at_s - PROMPT_S)
     cause = cause.replace("{0}", name, 1)
-    advice = advice.format(name)
+    advice = (_ASK_HOST if advice is _ADD_LOG and name in logs.nodes else advice).format(name)
     is_unwitnessed = not down.signs and not lost
     ended_s = down.back.at_s if down.back else inf if down.start else next_sign_of_life(logs, name, events[-1].at_s)
     if saved:

@@ -27,16 +27,20 @@ within this time. Such events that are further apart belong to separate incident
 
 
 def stopped_members(logs: Logs) -> Iterator[Finding]:
-    """Yield a `cluster_stopped` finding when members stop serving because another cluster has replaced theirs.
+    """Yield a `cluster_stopped` finding when members stop serving in favor of another cluster.
 
-    Members that stop for the same cluster at about the same time share one finding.
+    That can be the older cluster, as after a mistaken recovery, so the text must not say which replaced which. Members
+    that stop for the same cluster at about the same time share one finding.
     """
     stops = logs.named(_STOPPED)
     for chosen in sorted({one.text("chosen") for one in stops}):
         for run in runs([one for one in stops if one.text("chosen") == chosen], _REPEAT_S, by_node=False):
             names = frozenset(one.node for one in run)
             back = logs.named("node.cluster.resumed", since_s=run[-1].at_s)[:1]
-            cause = f"{listed(sorted(names))} stopped serving, because cluster {chosen} has replaced this cluster."
+            cause = (
+                f"{listed(sorted(names))} stopped serving, because cluster {chosen} was chosen to serve instead of "
+                "this cluster."
+            )
             cause += " Later, this cluster was chosen to serve again." if back else ""
             ended_s = back[0].at_s if back else inf
             events = [*_meetings(logs, run[0].at_s - _REPEAT_S, ended_s), *run, *back]

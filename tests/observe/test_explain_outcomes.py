@@ -1,0 +1,200 @@
+"""What `coord explain` says about how a fault will end: whether a member can rejoin, and whether a break is over."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Any
+
+import pytest
+
+from coord.observe.explain.explainer import Explainer
+from coord.observe.explain.incident import Incident
+from coord.observe.explain.present import Present
+from coord.observe.explain.wording import _CHECK
+from tests.observe.test_explain_doubt import IDS, Story
+
+LOST = "n2 has lost entries of its log."
+OLDER = "n2 started on an older copy of its disk."
+WAITS = "It cannot vote until the other members accept it."
+NO_END = "The logs do not show that it has ended."
+CANNOT = "n1 found that it cannot rejoin by itself."
+OVER = "It is over now."
+
+
+def live(*, unhealthy: Iterable[str] = (), silent: Iterable[str] = ()) -> Present:
+    problems = dict.fromkeys(IDS, "") | dict.fromkeys([*unhealthy, *silent], "has a problem")
+    return Present(1100, "", True, problems, frozenset(), frozenset(IDS).difference(silent))
+
+
+def report(story: Story, now: Present | None = None) -> list[Incident]:
+    explainer = Explainer()
+    for line in story.lines:
+        explainer.feed(line)
+    if now:
+        explainer.present["c1"] = now
+    return [one for one in explainer.incidents() if one.kind != "not_ready"]
+
+
+def refused(code: str = "lost-entries", **fields: Any) -> Story:
+    story = Story(3)
+    story.say(10, "n1", "peer.hello.refused", "n2", code=code, reason="do this", **fields)
+    return story
+
+
+@pytest.mark.parametrize(("code", "cause"), [("lost-entries", LOST), ("old-boot", OLDER)])
+@pytest.mark.parametrize("no", [False, "false"])
+def test_a_member_that_cannot_rejoin_gets_the_remedy_as_risky_advice(code: str, cause: str, no: object) -> None:
+    story = refused(code, can_rejoin=no)
+    (loss,) = report(story)
+    assert (loss.kind, loss.node, loss.summary) == ("disk_rollback", "n2", f"{cause} {CANNOT} {NO_END}")
+    assert loss.advice == f"{_CHECK} n1 says: do this."
+    assert [one.advice for one in report(story, live(silent=["n2"]))] == ["n1 says: do this."]
+    assert ["do this" in one.advice for one in report(story, live())] == [False]
+
+
+def test_a_member_that_can_rejoin_waits() -> None:
+    story = refused(can_rejoin=True)
+    (loss,) = report(story)
+    assert loss.summary == f"{LOST} {WAITS}"
+    assert loss.advice == "Find out whether the disk of n2 was rolled back, or files of its log were deleted."
+    story.link(12, "n1", "n2")
+    assert [one.summary for one in report(story)] == [f"{LOST} The other members accepted it again."]
+
+
+@pytest.mark.parametrize("has_learned", [False, True])
+@pytest.mark.parametrize("fields", [{}, {"can_rejoin": None}, {"can_rejoin": 0}])
+def test_without_the_field_neither_outcome_is_promised(fields: dict[str, object], has_learned: bool) -> None:
+    story = refused(**fields)
+    if has_learned:
+        story.say(10.1, "n2", "node.past.lost")
+    (loss,) = report(story)
+    assert loss.summary == f"{LOST} {NO_END}"
+    assert loss.advice.startswith("The reason for the refusal says what to do")
+
+
+@pytest.mark.parametrize(("node", "cause"), [("n2", LOST), ("n3", OLDER)])
+def test_the_own_log_of_a_member_tells_that_it_has_lost_entries(node: str, cause: str) -> None:
+    story = Story(3)
+    story.say(10, node, "peer.link.refused", "n1", code="lost-entries")
+    story.say(10.1, "n2", "node.past.lost")
+    assert [one.summary for one in report(story) if one.kind == "disk_rollback"] == [f"{cause} {WAITS}"]
+
+
+@pytest.mark.parametrize("can_rejoin", [False, True])
+def test_the_newest_refusal_of_the_member_that_has_the_field_counts(can_rejoin: bool) -> None:
+    story = refused(can_rejoin=not can_rejoin)
+    story.say(70, "n1", "peer.hello.refused", "n2", code="old-boot", can_rejoin=can_rejoin)
+    story.say(71, "n3", "peer.hello.refused", "n2", code="old-boot")
+    story.say(72, "n1", "peer.hello.refused", "n3", code="old-boot", can_rejoin=not can_rejoin)
+    (loss,) = (one for one in report(story) if one.node == "n2")
+    assert (WAITS in loss.summary, CANNOT in loss.summary) == (can_rejoin, not can_rejoin)
+
+
+def test_a_replaced_member_was_not_accepted_again() -> None:
+    story = refused(can_rejoin=False)
+    story.say(20, "n1", "cluster.member.published", name="n2", member="d")
+    (loss,) = (one for one in report(story) if one.kind == "disk_rollback")
+    assert (loss.summary, loss.ended_s, "do this" in loss.advice) == (f"{LOST} {CANNOT}", 1020, False)
+
+
+def breaks(earlier: int, receivers: tuple[str, ...] = ("n3",)) -> Story:
+    """The links from n1 break every ten seconds. Only n3 has logged the newest break, which has not ended."""
+    story = Story(3)
+    lost = {"end": "silent", "silent_ms": 3000}
+    for at_s in range(60 - 10 * earlier, 60, 10):
+        for name in receivers:
+            story.say(at_s, "n1", "peer.link.lost", name, direction="out", **lost)
+            story.say(at_s, name, "peer.link.lost", "n1", direction="in", **lost)
+            story.say(at_s + 0.01, "n1", "peer.link.opened", name)
+            story.say(at_s + 0.01, name, "peer.link.accepted", "n1")
+        story.go_on(at_s + 1)
+    story.say(60, "n3", "peer.link.lost", "n1", direction="in", **lost)
+    return story
+
+
+@pytest.mark.parametrize("unhealthy", [["n3"], []])
+def test_the_newest_break_joins_its_series_if_the_missed_member_answers(unhealthy: list[str]) -> None:
+    (link,) = report(breaks(3), live(unhealthy=unhealthy))
+    assert (link.kind, link.ended_s) == ("partition", None)
+    assert link.summary.startswith(
+        "n1 and n3 could not reach each other. That happened 4 times in 33.0 s. It is still ongoing."
+    )
+
+
+@pytest.mark.parametrize("now", [None, live(silent=["n1"], unhealthy=["n3"])])
+def test_a_member_that_may_have_died_keeps_its_own_entry(now: Present | None) -> None:
+    link, newest = report(breaks(3), now)
+    assert (link.kind, newest.kind, newest.node, newest.ended_s) == ("partition", "unknown", "n1", None)
+    assert newest.advice == "Check that n1 is running and reachable."
+
+
+@pytest.mark.parametrize(
+    ("now", "is_over"),
+    [(live(unhealthy=["n3"]), False), (live(), True), (live(silent=["n3"]), True), (live(unhealthy=["n2"]), True)],
+)
+@pytest.mark.parametrize("earlier", [0, 3])
+def test_a_break_is_not_over_while_its_witness_answers_and_is_unhealthy(
+    earlier: int, now: Present, is_over: bool
+) -> None:
+    # With breaks of two links, the series is about n1, whose health could end it.
+    story = breaks(earlier, receivers=("n2", "n3"))
+    story.lose_log("n1")
+    (link,) = report(story, now)
+    assert (link.kind, OVER in link.summary, link.ended_s is not None) == ("unknown", is_over, is_over)
+    assert link.advice.endswith("run 'coord explain' with its log too.")
+
+
+def test_a_witness_whose_link_came_back_keeps_no_break_open() -> None:
+    story = breaks(0)
+    story.say(60, "n2", "peer.link.lost", "n1", direction="in", end="silent", silent_ms=3000)
+    story.say(61, "n2", "peer.link.accepted", "n1")
+    assert [OVER in one.summary for one in report(story, live(unhealthy=["n2"]))] == [True]
+
+
+@pytest.mark.parametrize(("unhealthy", "ends_s"), [([], [1050.01, 1100]), (["n3"], [None])])
+def test_the_live_status_ends_a_break_whose_end_may_be_in_a_gap(unhealthy: list[str], ends_s: list[object]) -> None:
+    story = breaks(3)
+    story.seq["n3"] += 5
+    story.say(80, "n3", "wal.segment.rolled")
+    assert [one.ended_s for one in report(story, live(unhealthy=unhealthy))] == ends_s
+
+
+@pytest.mark.parametrize(
+    ("unread", "advice"),
+    [
+        ([], "Check the host and the network of n1."),
+        (["n3"], "Run 'coord explain' with the log of n3 too."),
+        (["n1", "n3"], "Run 'coord explain' with the logs of n1 and n3 too."),
+    ],
+)
+def test_an_unexplained_election_asks_only_for_unread_logs(unread: list[str], advice: str) -> None:
+    story = Story(3)
+    story.link(1, "n2", "n1")
+    story.link(1, "n2", "n3")
+    story.say(10, "n2", "raft.leader.lost", leader="a")
+    story.say(10.1, "n2", "raft.election.won", term=2)
+    for name in unread:
+        story.lose_log(name)
+    assert [one.advice for one in report(story)] == [advice]
+
+
+@pytest.mark.parametrize(
+    ("is_read", "advice"),
+    [
+        (True, "Check on the host of n2 why its process exited."),
+        (False, "Run 'coord explain' with the complete log of n2."),
+    ],
+)
+def test_an_unexplained_exit_asks_only_for_an_unread_log(is_read: bool, advice: str) -> None:
+    story = Story(3)
+    story.say(10, "n1", "peer.process.gone", "n2")
+    if not is_read:
+        story.lose_log("n2")
+    assert [(one.kind, one.advice) for one in report(story)] == [("unknown", f"Start n2 again. {advice}")]
+
+
+def test_a_missing_leader_is_described_truly_if_no_member_is_missing() -> None:
+    story = Story(3)
+    story.say(10, "n3", "cluster.leader.missing", ms=1000, missing=[], reason="reads are not confirmed", began=True)
+    (warning,) = report(story)
+    assert warning.advice.endswith("If there are members that it cannot reach, `missing` lists them.")
