@@ -11,6 +11,7 @@ from typing import Final
 from attrs import evolve
 
 from coord.observe.explain.incident import Incident
+from simulators.explain.counts import false_counts
 from simulators.explain.ground_truth import DOWN, NETWORK, Fact, Truth
 from simulators.explain.losses import ACTIONS, LOSSES, false_actions, false_losses
 
@@ -121,8 +122,10 @@ def untruths(incident: Incident, truth: Truth, logs_end_s: float) -> Iterator[st
         return
     if incident.kind in LOSSES:
         yield from false_losses(incident, truth, logs_end_s)
+        yield from false_counts(incident, truth)
     elif incident.kind in (*ACTIONS, "large_delete"):
         yield from false_actions(incident, truth)
+        yield from false_counts(incident, truth)
     elif incident.kind == "quorum_lost":
         if truth.longest_gap_s(incident.began_s, incident.ended_s or incident.began_s + 2) < 0.6:
             yield "the cluster went on committing"

@@ -15,6 +15,7 @@ from coord.observe.explain.explainer import Explainer
 from coord.observe.explain.facts import Facts
 from coord.observe.explain.incident import Incident
 from simulators.explain.claims import facts_named, untruths
+from simulators.explain.counts import contradictions
 from simulators.explain.damage import DAMAGES, shifted
 from simulators.explain.effects import faults_with_effect
 from simulators.explain.ground_truth import NETWORK, Truth
@@ -108,12 +109,13 @@ def judge(run: Run, other: Run | None = None) -> Verdict:
 
 def _true_incidents(verdict: Verdict, explainer: Explainer, reading: Reading) -> list[Incident]:
     """Return the incidents and the actions of clients that hold, and note the others."""
-    for line in chain(*reading.logs.values()):
+    lines = list(chain(*reading.logs.values()))
+    for line in lines:
         explainer.feed(line)
     true = []
     for incident in explainer.incidents() + [one for one in explainer.changes if one.kind in ACTIONS]:
         verdict.incidents += 1
-        if why := _why_invented(incident, reading):
+        if why := _why_invented(incident, reading) or next(contradictions(incident, lines), ""):
             what = f"{incident.kind} at {incident.began_s - reading.truths[0][0].began_s:.1f} s"
             verdict.invented.append(f"with {reading.name}, invented {what} ({why}): {incident.summary}")
         else:

@@ -61,6 +61,16 @@ async def large_delete(cluster: Cluster, randomness: random.Random) -> None:
     if way:
         await client.write(*way)
     await trio.sleep(5)
+    await _routine_deletes(client, randomness)
+
+
+async def _routine_deletes(client: SimClient, randomness: random.Random) -> None:
+    """One client deletes a small range again and again, sometimes more often than a node logs."""
+    for _ in range(randomness.randint(2, 9)):
+        for number in range(randomness.randint(2, 4)):
+            await client.put(b"tmp/%d" % number, b"")
+        await client.write(Op.DELETE_RANGE, [b"tmp/", b"tmp0"])
+        await trio.sleep(0.4)
 
 
 async def lost_access(cluster: Cluster, randomness: random.Random) -> None:

@@ -284,14 +284,14 @@ def test_the_revisions_of_a_restored_cluster_are_told_exactly(revision: int) -> 
     scene = Scene()
     for keys, deleted_at in ((2_000, revision), *((1_000, revision + later) for later in range(1, 5))):
         scene.say(1, "client.keys.deleted", keys=keys, revision=deleted_at, prefix="app/", operation="delete_range")
-    scene.say(1, "compaction.history.dropped", revision=revision)
+    scene.say(1, "compaction.history.dropped", revision=revision - 1)
     found = {one.kind: one for one in read(scene.lines)[0]}
-    assert "that happened 5 times" in found["large_delete"].summary
+    assert "that happened at least 5 times" in found["large_delete"].summary
     assert (
-        f"(revision {revision}). The last values are in the history at revision {revision - 1}."
+        f"(revision {revision}). The last values can be read at revision {revision - 1}, unless"
         in found["large_delete"].summary
     )
-    assert f"up to revision {revision}." in found["history_dropped"].summary
+    assert f"up to revision {revision - 1}." in found["history_dropped"].summary
 
 
 @pytest.mark.parametrize(("age_ms", "says"), [(10**12 - 1, "277777.8 h"), (10**12, "1 ms")])

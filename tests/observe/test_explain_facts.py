@@ -1,11 +1,14 @@
 """The facts beside an expiry: the end of a connection, and the other leases that expired then."""
 
 import json
+import re
 
 import pytest
+from attrs import fields_dict
 
 from coord.observe.explain.event import show_time
-from coord.observe.explain.facts import Facts
+from coord.observe.explain.fact_wording import summary_of
+from coord.observe.explain.facts import PUBLIC_FIELDS, Actor, Cause, Facts, How, Loss
 from coord.observe.explain.questions import Question
 from coord.observe.explain.user_incidents import Viewer, own_incidents
 from tests.observe.test_explain_questions import EXPIRY, REPORT, UNKNOWN, changed, explained
@@ -52,7 +55,7 @@ def of_user(user, *events, sees_all=False):
 def test_the_end_of_a_connection_is_shown_unless_a_renewal_came_later(closed_s, counted_from, is_shown):
     found = answer(closed(20), closed(closed_s), at(100, EXPIRY, counted_from=counted_from))
     assert found.facts.losses[0].closed_at_s == (1e9 + closed_s) * is_shown
-    assert ("A connection that had used that lease closed at 2001" in found.summary) == is_shown
+    assert ("A connection to n1 that had used that lease closed at 2001" in found.summary) == is_shown
     assert (found.facts.cause.why, UNKNOWN in found.summary) == ("unknown", True)
 
 
@@ -127,3 +130,72 @@ def test_a_refused_connection_from_the_holders_host_counts_only_with_its_report(
     refused = at(95, ("client.connection.refused", {"level": "warn", "peer": "10.0.0.1:9", "reason": "too slow"}))
     cause = answer(refused, at(100, EXPIRY), *reports).facts.cause
     assert (cause.why, cause.refused_by) == (why, "")
+
+
+def deleted(revision, prefix="a/", **fields):
+    return "client.keys.deleted", {"peer": "h", "keys": 2, "prefix": prefix, "revision": revision} | fields
+
+
+def deletes_in(*events):
+    (found,) = (one for one in explained(*events)[1].changes if one.facts)
+    return found
+
+
+@pytest.mark.parametrize("event", ["store.compaction.started", "client.history.compacted"])
+@pytest.mark.parametrize(
+    ("compaction", "is_given"),
+    [({"revision": 6}, True), ({"revision": 7}, False), ({"revision": 7, "cluster": "d"}, True)],
+)
+def test_the_last_values_are_not_offered_after_their_compaction(event, compaction, is_given):
+    found = deletes_in(deleted(7), (event, compaction), (event, {"revision": 2}))
+    assert ("value" in found.summary, found.facts.losses[0].last_revision) == (is_given, 6 * is_given)
+
+
+@pytest.mark.parametrize(("compacted", "revisions"), [(9, []), (10, ["29", "39", "49"]), (40, ["49"])])
+def test_one_sentence_stands_for_all_last_values_only_if_none_is_compacted(compacted, revisions):
+    events = [deleted(10 * number, f"{number}/") for number in range(1, 6)]
+    summary = deletes_in(*events, ("store.compaction.started", {"revision": compacted})).summary
+    assert re.findall(r"read at revision (\d+), unless", summary) == revisions
+    assert summary.endswith("before each write, unless the history has been compacted since.") == (not revisions)
+
+
+def test_a_write_that_was_logged_twice_counts_once():
+    assert "In all" not in deletes_in(deleted(7), deleted(7)).summary
+    summary = deletes_in(deleted(7), deleted(7), deleted(8)).summary
+    assert re.search(r"at least 2 times up to \S+ That deleted at least 4 keys\.$", summary)
+
+
+def test_one_write_that_hit_many_holders_is_many_losses_but_not_many_times():
+    losses = (Loss(how=How.DELETE, at_s=9, revision=5, is_lost=True, locks=(f"{n}",)) for n in range(150))
+    facts = Facts.imported(Facts(losses=tuple(losses)).exported())
+    assert summary_of(facts).endswith("In all, there were at least 150 losses up to 1970-01-01T00:00:09Z.")
+
+
+@pytest.mark.parametrize(("count", "says"), [(64, "a/4 and 59 more by"), (65, "a/0 and at least 63 more by")])
+def test_a_list_of_keys_that_the_audit_has_cut_gives_a_lower_bound(count, says):
+    line = "client.change.made", {"outcome": "done", "operation": "txn", "keys": [f"a/{n}" for n in range(count)]}
+    assert says in answer(line, question=Question("key", "a/")).summary
+
+
+@pytest.mark.parametrize("value", [True, False, None])
+def test_was_renewed_is_given_only_if_a_line_has_it(value):
+    expiry = at(100, EXPIRY, locks=[], was_renewed=value)
+    of_lease = answer(expiry, question=Question("lock", "ff"))
+    of_keys = deletes_in(at(100, deleted(7, operation="lease_expire", lease="ff")), expiry)
+    for found in (of_lease, of_keys):
+        assert found.as_json()["facts"]["losses"][0].get("was_renewed", "absent") == {None: "absent"}.get(value, value)
+    assert ("never received a renewal" in of_lease.summary, "renewal" in of_keys.summary) == (value is False, False)
+
+
+def test_the_released_fields_stay_and_no_other_is_exported(monkeypatch):
+    released = """
+    losses cause omitted other_expiries may_have_more_expiries older_summary label why detail outage_s is_upper_bound
+    refused_by refusal faulty lacking has_no_line how at_s author operation revision lease broken keys prefix key
+    other_keys has_more_keys last_revision is_doubtful is_lost holder grantee role locks awaited elections services
+    emptied has_more_locks clients leases holders waited_until_revision is_wait_certain is_other_client is_swept
+    silent_s is_inherited ttl_s was_renewed closed_at_s closed_on report name user address
+    """
+    known = {name for kind in (Facts, Cause, Loss, Actor) for name in fields_dict(kind)}
+    assert set(released.split()) == PUBLIC_FIELDS <= known
+    monkeypatch.setattr("coord.observe.explain.facts.PUBLIC_FIELDS", PUBLIC_FIELDS - {"lease"})
+    assert Facts(losses=(Loss(how=How.EXPIRY, lease="ff"),)).exported() == {"losses": ({"how": "expiry"},)}

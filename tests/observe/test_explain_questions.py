@@ -135,8 +135,8 @@ def test_a_line_of_the_level_debug_is_no_action():
 
 def test_of_repeated_deletes_the_largest_and_the_newest_are_told():
     deleted = "client.keys.deleted", {"peer": "10.0.0.1", "keys": 2, "prefix": "a/", "revision": 5}
-    _, explainer = explained(*[deleted] * 19, changed(deleted, keys=3), deleted)
-    assert "In all, that happened 21 times, the last time at 2001-09-09T01:46:42Z." in explainer.changes[0].summary
+    _, explainer = explained(*(changed(deleted, revision=n, keys=3 if n == 20 else 2) for n in range(1, 22)))
+    assert "In all, that happened at least 21 times up to 2001-09-09T01:46:42Z." in explainer.changes[0].summary
     assert re.findall(r"deleted (\d) keys with", explainer.changes[0].summary) == ["3", "2"]
 
 
@@ -172,7 +172,7 @@ def test_many_routine_ranges_do_not_hide_one_elsewhere():
 
 def test_changes_of_different_users_are_not_folded():
     added = [("client.access.changed", {"peer": "h", "operation": "user_add", "users": [name]}) for name in "aab"]
-    assert ["That happened 2 times" in one.summary for one in explained(*added)[1].changes] == [True, False]
+    assert ["That happened at least 2 times" in one.summary for one in explained(*added)[1].changes] == [True, False]
 
 
 def test_frequent_actions_that_change_no_key_get_no_advice():

@@ -37,7 +37,8 @@ def deleted(prefix, **fields):
 def test_a_deleted_prefix_is_shown_as_it_was_written_and_gets_no_advice_to_undo_it(prefix, shown):
     change = deleted(prefix)
     assert change.summary.endswith(
-        f"with the prefix {shown} (revision 9). The last values are in the history at revision 8."
+        f"with the prefix {shown} (revision 9). The last values can be read at revision 8, unless the history has "
+        "been compacted since."
     )
     assert change.advice == ""
 

@@ -18,6 +18,7 @@ from coord.observe.explain.rules import holders
 from coord.observe.explain.rules.lease_causes import Reason
 from simulators.explain import sim
 from simulators.explain.claims import facts_named, untruths
+from simulators.explain.counts import contradictions
 from simulators.explain.damage import DAMAGES
 from simulators.explain.effects import faults_with_effect
 from simulators.explain.ground_truth import Truth
@@ -393,3 +394,44 @@ def test_two_processes_yield_the_stored_runs_in_the_order_of_their_seeds(tmp_pat
         Run({f"n{seed}": []}, []).save(tmp_path / f"{seed}{SUFFIX}")
     found = [(name, [*run.logs]) for name, run in sim.played(range(4), tmp_path, jobs=2)]
     assert found == [(f"seed {seed}", [f"n{seed}"]) for seed in range(4)]
+
+
+DELETE = Loss(how=How.DELETE, at_s=10, revision=9, keys=2, prefix="case1/", last_revision=8)
+
+
+@pytest.mark.parametrize(
+    ("summary", "why"),
+    [
+        ("That happened at least 2 times. That deleted at least 4 keys.", ""),
+        ("That happened 3 times. That deleted 6 keys.", ""),
+        ("That happened 2 times.", "another number of times"),
+        ("That happened at least 3 times.", "another number of times"),
+        ("That deleted 4 keys.", "another number of keys"),
+        ("That deleted at least 5 keys.", "another number of keys"),
+    ],
+)
+def test_a_total_is_exact_or_a_lower_bound(summary: str, why: str) -> None:
+    writes = [lost(10, 1, "range", name="case1/", revision=n, keys=2, is_expiry=False) for n in (9, 10, 11)]
+    actions = [*(one | {"what": "keys end"} for one in writes), did(60, "end")]
+    incident = entry(DELETE, evolve(DELETE, revision=10, last_revision=9), kind="keys_deleted")
+    assert why_false(evolve(incident, summary=summary), actions) == why
+
+
+@pytest.mark.parametrize(
+    ("summary", "compacted", "lie", "why"),
+    [
+        ("At 1970-01-01T00:00:10Z, x (revision 9). The values can be read at revision 8, unless so.", 8, {}, ""),
+        ("The values can be read at revision 8.", 0, {}, "the values may have been compacted"),
+        ("The values can be read at the revision before each, unless so.", 9, {}, "the values may have been compacted"),
+        ("", 9, {}, "the values may have been compacted"),
+        ("The values can be read at revision 7, unless so.", 0, {}, "another last revision"),
+        ("x (revision 9).", 0, {}, "a write lacks its own time"),
+        ("At 1970-01-01T00:00:11Z, x (revision 9).", 0, {}, "a write lacks its own time"),
+        ("", 0, {"closed_at_s": 5, "closed_on": "n1"}, "that member has logged no closed connection"),
+        ("", 0, {"was_renewed": True}, "no line says whether it was renewed"),
+    ],
+)
+def test_a_sentence_must_agree_with_the_logs(summary: str, compacted: int, lie: dict[str, Any], why: str) -> None:
+    incident = evolve(entry(DELETE, evolve(DELETE, **lie)), summary=summary)
+    lines = [{"cluster": "", "event": "store.compaction.started", "revision": compacted}]
+    assert next(contradictions(incident, lines), "") == why

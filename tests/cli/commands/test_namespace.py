@@ -168,7 +168,7 @@ def test_the_revision_that_explain_gives_has_the_last_value_in_a_namespace(shop)
     shop("put", "settings/a", "1")
     shop("del", "--prefix", "settings/")
     said = shop("explain", "--key=settings/")
-    revision = re.search(r"The last value is in the history at revision (\d+)", said)[1]
+    revision = re.search(r"The last value can be read at revision (\d+)", said)[1]
     assert shop("get", "settings/a", f"--rev={revision}", "--print-value-only").strip() == "1"
     assert "revert" not in said
 

@@ -298,7 +298,9 @@ def test_actions_are_changes_and_a_question_for_a_key_finds_its_range():
             await client.delete("config/", prefix=True)
             await client.compact(revision)
             assert await told(client) == []
-            last_values = f"The last values are in the history at revision {revision}."
+            last_values = (
+                f"The last values can be read at revision {revision}, unless the history has been compacted since."
+            )
             changes = (await etcd_client(cluster).request(Method.INCIDENTS, []))[4]
             assert [(row[0], row[4].partition(" at ")[2].partition(" ")[2]) for row in changes[-2:]] == [
                 ("keys_deleted", f"deleted 60 keys with the prefix config/ (revision {revision + 1}). {last_values}"),
@@ -394,7 +396,7 @@ def test_the_audit_tells_each_delete_once_and_none_that_found_no_key():
                 await client.delete(key)
             await client.delete("config/c/", prefix=True)
         summaries, _ = explained(cluster, "key", "config/")
-        assert all(one.startswith("colleague at") for one in summaries)
+        assert all(re.match(r"(At \S+ )?colleague at", one) for one in summaries)
         deletes = re.findall(r"changed (\S+) by delete|deleted (2 keys with the prefix \S+)", " ".join(summaries))
         assert list(map("".join, deletes)) == ["config/a", "config/b", "2 keys with the prefix config/c/"]
 

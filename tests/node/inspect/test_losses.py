@@ -102,7 +102,7 @@ def test_repeated_deletes_are_one_incident_and_only_their_member_logs_them():
 
     ((_, summary),) = play(scene, 3)
     assert "deleted 1,200 keys with the prefix app/ (revision 2204)." in summary
-    assert re.search(r"In all, that happened 5 times, the last time at \S+ That deleted 5,200 keys.$", summary)
+    assert re.search(r"In all, that happened at least 5 times up to \S+ That deleted at least 5,200 keys.$", summary)
 
 
 REVOKE = (Op.USER_REVOKE, ["ann", "app"])

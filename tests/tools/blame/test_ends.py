@@ -1,5 +1,7 @@
 """The rule that tells holders from waiters and losses from releases, and how the logs add their reasons."""
 
+import re
+
 import pytest
 from attrs import evolve
 
@@ -58,8 +60,8 @@ class Store:
     def losses(self, **permits):
         return [end.revision for end in self.ends(**permits) if end.main.is_loss]
 
-    def answer(self, *logged, about="key", of_leases=(), faults=(), namespace=b"", **found):
-        ends = self.ends()
+    def answer(self, *logged, about="key", of_leases=(), faults=(), namespace=b"", permits=(), **found):
+        ends = self.ends(**dict(permits))
         words = Wording(Subject(about, b"a"), namespace, Found(ends=worth_telling(ends), all_ends=ends, **found))
         return answer(words, Logged(logged, of_leases, faults), "c")
 
@@ -182,7 +184,7 @@ def test_a_range_that_merely_covers_the_key_is_not_blamed():
     (told,) = store.answer(*logged(RANGE | {"revision": revision + 1})).incidents
     assert told.summary == (
         f"tool[2]@h at 10.0.0.1 deleted the key a (revision {revision}). The previous writer was app[1]@h at 10.0.0.1. "
-        "The last value is in the history at revision 1."
+        "The last value can be read at revision 1, unless the history has been compacted since."
     )
     assert (told.advice, told.evidence) == ("", ())
 
@@ -359,7 +361,7 @@ def test_holders_with_one_cause_share_an_entry_that_has_the_facts_of_each():
     (told,) = store.answer(*logged(*lines), about="lock").incidents
     facts = [(one.holder.name, one.revision, one.silent_s, one.waited_until_revision) for one in told.facts.losses]
     assert facts == [(APP.name, 3, 3, 0), (TOOL.name, 4, 7, turn)]
-    assert (told.summary.count("had waited in line until revision 3."), told.summary.count("not show why")) == (1, 1)
+    assert (told.summary.count("in the queue until revision 3."), told.summary.count("not show why")) == (1, 1)
 
 
 @pytest.mark.parametrize(("permits", "waited"), [(1, [0, 4, 5]), (2, [0, 0, 4]), (3, [0, 0, 0])])
@@ -426,3 +428,120 @@ def test_no_compacted_revision_is_given_for_the_last_values():
     (told,) = Store().answer(*logged(RANGE), searched_after=7, compact_revision=7).incidents
     assert "last value" not in told.summary
     assert "previous values" not in told.summary
+
+
+@pytest.mark.parametrize(("revision", "is_given"), [(2, True), (3, False)])
+def test_the_values_before_a_delete_of_several_keys_end_with_its_compaction(revision, is_given):
+    store = Store()
+    store.put(b"a/x")
+    store.put(b"a/y")
+    store.delete(b"a/x", b"a/y", by=TOOL)
+    (told,) = store.answer(compact_revision=revision).incidents
+    assert ("The last values can be read at revision 2, unless" in told.summary) == is_given
+
+
+@pytest.mark.parametrize(
+    ("permits", "says"),
+    [
+        ({}, "An older key was ahead of the holder in the queue until revision 3."),
+        ({"b": 1}, "An older key was ahead of the holder in the queue until revision 3."),
+        ({"a": 1}, "The holder had waited in line until revision 3."),
+        ({"a": 2}, None),
+    ],
+)
+def test_a_holder_is_said_to_have_waited_only_if_the_permits_are_known(permits, says):
+    store = Store()
+    store.put(b"a/1", 1)
+    store.put(b"a/2", 2)
+    store.delete(b"a/1")
+    store.delete(b"a/2", by=EXPIRY)
+    (told,) = store.answer(*logged(expiry("2", locks=["a"])), about="lock", permits=permits).incidents
+    assert re.findall(r"(?:An older|The holder had).*?\.", told.summary) == [says] * bool(says)
+    assert told.facts.losses[0].is_wait_certain == (permits == {"a": 1})
+
+
+@pytest.mark.parametrize(
+    ("permits", "lines", "is_certain"),
+    [({}, [], False), ({"a": 1}, [], True), ({}, [expiry("2", locks=["b"], awaited=["a"])], True)],
+)
+def test_a_key_behind_another_is_called_a_waiter_only_if_a_record_shows_that(permits, lines, is_certain):
+    store = Store()
+    store.put(b"a/1", 1)
+    store.put(b"a/2", 2)
+    store.delete(b"a/2", by=EXPIRY)
+    (told,) = store.answer(of_leases=logged(*lines), about="lock", permits=permits).changes
+    assert ("The waiter was" in told.summary, "An older key was still ahead" in told.summary) == (
+        is_certain,
+        not is_certain,
+    )
+
+
+@pytest.mark.parametrize(("lease", "total"), [(0, "that happened at least 9 times"), (1, "were at least 9 losses")])
+def test_repeats_are_counted_beyond_the_examples_and_each_example_has_its_time(lease, total):
+    store = Store()
+    for author in (GO, *[TOOL] * 9):
+        store.put(b"a", lease)
+        store.delete(b"a", by=author)
+    single, told = store.answer().incidents
+    assert (len(told.facts.losses), told.facts.omitted, single.facts.omitted) == (5, 4, 0)
+    assert re.match(r"At 1970-01-01T00:17:00Z, [^(]*\(revision 20\)", told.summary)
+    assert f"{total} up to 1970-01-01T00:17:00Z." in told.summary
+    assert not re.search("At |In all", single.summary)
+
+
+def test_clean_releases_are_not_counted():
+    store = Store()
+    for _ in range(3):
+        store.put(b"a/1", 1)
+        store.delete(b"a/1")
+    assert [one.facts.omitted for one in store.answer(about="lock").changes] == [0]
+
+
+def test_a_write_without_a_time_gets_none():
+    store = Store()
+    for _ in range(2):
+        store.put(b"a")
+        store.delete(b"a", by=TOOL)
+    store.writes = [evolve(one, time_ms=None) for one in store.writes]
+    (told,) = store.answer().incidents
+    assert told.summary.endswith("In all, that happened at least 2 times.")
+    assert "1970" not in told.summary
+
+
+def test_the_losses_of_many_keys_are_not_those_of_one_key():
+    said = Store().answer(loss_count=12).unseen
+    assert said[1].startswith("The history shows at least 12 losses. ")
+
+
+@pytest.mark.parametrize(("lines", "others"), [([], "at least 1"), ([RANGE | {"revision": 3}], "1")])
+def test_only_the_logs_make_the_number_of_a_writes_keys_exact(lines, others):
+    store = Store()
+    store.put(b"a/x")
+    store.put(b"a/y")
+    store.delete(b"a/x", b"a/y", by=TOOL)
+    assert f"the key a/x and {others} other key " in store.answer(*logged(*lines)).incidents[0].summary
+
+
+def test_an_entry_has_the_time_of_the_losses_that_are_left_in_it():
+    store = Store()
+    lines = logged(RANGE | {"revision": 9, "at_s": 990}, RANGE)
+    (told,) = store.answer(*lines, searched_after=7).incidents
+    assert (told.began_s, told.intervals) == (1002, ((1002, 1002),))
+
+
+def test_the_history_keeps_the_member_of_a_closed_connection_and_whether_the_lease_was_renewed():
+    store = Store()
+    store.put(b"a/1", 1)
+    store.delete(b"a/1", by=EXPIRY)
+    closed = {"event": "lease.connection.closed", "node": "n3", "leases": ["1"], "at_s": 1000}
+    (told,) = store.answer(*logged(closed, expiry("1", locks=["a"], was_renewed=True)), about="lock").incidents
+    assert "A connection to n3 that had used that lease closed at 1970-01-01T00:16:40Z." in told.summary
+    assert told.as_json()["facts"]["losses"][0]["was_renewed"] is True
+
+
+def test_the_facts_of_a_node_of_0_10_are_worded_with_the_weaker_sentences():
+    loss = {"how": "delete", "at_s": 9, "revision": 7, "last_revision": 6, "keys": 2, "closed_at_s": 5}
+    sent = incidents.Incident("large_delete", "", 1, 2, "Its words.", "", [], {"losses": [loss], "omitted": 150})
+    (told,) = incidents_of(incidents.IncidentsResponse(Header(1, 1, 1, 1), [sent], False, {}))
+    for words in ("A connection that had", "at revision 6, unless", "at least 151 times"):
+        assert words in told.summary

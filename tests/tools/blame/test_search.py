@@ -1,10 +1,12 @@
 """The search for a name in the history of a simulated cluster."""
 
+import json
 import re
 
 import pytest
 import trio
 
+from coord.client.layout.records import Due
 from coord.client.recipes.runner.aio import run
 from coord.errors import PermissionDenied
 from coord.tools.blame.search import Search, Subject
@@ -12,10 +14,9 @@ from coord.tools.blame.sentences import Wording
 from tests.node.inspect.test_holders import lines, play
 
 
-async def ask(client, about, name, *, is_late=False, user="", is_root=None, **times):
-    search = Search(
-        Subject(about, name.encode(), **times), lambda: is_late, user, not user if is_root is None else is_root
-    )
+async def ask(client, about, name, *, is_late=False, user="", is_root=None, now_ms=0, **times):
+    is_root = not user if is_root is None else is_root
+    search = Search(Subject(about, name.encode(), **times), lambda: is_late, user, is_root, now_ms)
     return await run(client._driver, search.steps())
 
 
@@ -163,5 +164,67 @@ def test_a_user_is_answered_from_the_keys_that_it_may_read_without_a_refusal():
                 await ask(ann, "lock", "b", user="ann")
             assert not lines(cluster, ("client.read.denied",))
             assert losses(await ask(ann, "lock", "a")) == [b"a/x"], "a certificate does not tell the user's name"
+
+    play(scene)
+
+
+def record(*statuses, **fields):
+    row = {"client": "cron", "began_ms": 1000, "took_ms": 0, "is_early": False}
+    rows = [
+        row
+        | {"id": f"r{place}", "fence": 0, "status": status, "error": "exit status 3" * (status == "failed")}
+        | fields
+        for place, status in enumerate(statuses)
+    ]
+    return json.dumps(rows).encode()
+
+
+def test_the_present_has_the_runs_of_a_job():
+    async def scene(cluster):
+        async with cluster.client("app") as app:
+
+            async def said(value, name="a", **options):
+                await app.put("a/once/runs", value)
+                return now(await ask(app, "lock", name, **options), name=name.encode())
+
+            newest = "Now: the newest run of the job a (r0, begun by cron at 1970-01-01T00:00:01Z)"
+            for name in ("a", "a/once/lock"):
+                assert (await said(record("failed", "succeeded"), name)).endswith(f"{newest} failed: exit status 3.")
+            assert (await said(record("running"))).endswith(f"{newest} lost its lock before it had recorded a result.")
+            await app.put("a/once/schedule", Due("every 1s", 2000, 3000, 1000).encode())
+            assert (await said(record("succeeded", "failed"), now_ms=3000)).endswith(f"{newest} succeeded.")
+            assert (await said(record("succeeded"), now_ms=3001)).endswith("succeeded. The next run is overdue.")
+            for invalid in (b"?", b"[]", record("failed", began_ms=10**30), record("failed", began_ms=-1)):
+                assert await said(invalid) == "Now: nobody holds a."
+            lease = (await app.lease_grant(60)).id
+            fence = await app.put(f"a/once/lock/{lease:x}", b"", lease=lease)
+            assert (await said(record("running", fence=fence))).endswith(f"{newest} is still running.")
+            both = await said(record("running", "failed", "succeeded", fence=fence))
+            assert re.search(r"is still running\. The last run that ended \(r1, .*\) failed: exit status 3\.$", both)
+            assert (await ask(app, "key", "a")).job is None
+
+    play(scene)
+
+
+@pytest.mark.slow
+def test_the_runs_of_a_job_are_read_only_with_the_permission():
+    async def scene(cluster):
+        async with cluster.client("tool") as root:
+            for name in ("root", "ann"):
+                await root.user_add(name, "secret")
+                await root.role_add(name)
+                await root.user_grant(name, name)
+            for prefix in ("a/", "b/once/lock/"):
+                await root.role_grant("ann", "read", prefix, prefix=True)
+                await root.put(f"{prefix[0]}/once/runs", record("failed"))
+            await root.role_grant("ann", "read", "b/once/lock")
+            await root.role_grant("ann", "read", "/locks/", prefix=True)
+            await root.auth_enable(insecure=True)
+        async with cluster.client(user="ann", password="secret") as ann:
+            assert (await ask(ann, "lock", "a", user="ann")).job.is_failing
+            for user in ("ann", ""):
+                assert (await ask(ann, "lock", "b/once/lock", user=user, is_root=False)).job is None
+            assert not lines(cluster, ("client.read.denied",))
+            assert (await ask(ann, "lock", "a", is_root=False)).job.is_failing
 
     play(scene)

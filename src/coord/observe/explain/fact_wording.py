@@ -23,6 +23,7 @@ TOGETHER_S: Final = 5.0
 _SHOWN_MAX: Final = 10
 _EXAMPLES: Final = 3
 _BY: Final = {"txn": " in a transaction", "revert": " by undoing an earlier write", "import": " by an import"}
+_UNLESS_COMPACTED: Final = "unless the history has been compacted since"
 _RESTORE_ACCESS: Final = "Restore that program's access, or stop the program."
 _ADVICE: Final[dict[str, str]] = {
     Why.UNKNOWN: "The holder's own log may show more. A longer TTL lets a lease survive short interruptions.",
@@ -42,25 +43,25 @@ _ADVICE_BY_REPORT: Final = {
 def summary_of(facts: Facts) -> str:
     """Return the sentences that say what happened, to whom, and why."""
     shown = _shown(facts.losses)
-    # In a long entry, one sentence about the last values stands for those of all its writes.
-    is_long = sum(bool(one.last_revision) for one in shown) > _EXAMPLES
-    shown = [evolve(one, last_revision=0) for one in shown] if is_long else shown
+    readable = [one for one in shown if one.last_revision]
+    # In a long entry, one sentence about the last values stands for those of all its writes. If a compaction may have
+    # passed some of those writes, only the newest few get a sentence.
+    is_long = len(readable) > _EXAMPLES and not facts.omitted and all(one.last_revision for one in facts.losses)
+    readable = [] if is_long else readable[-_EXAMPLES:]
+    shown = [one if one in readable else evolve(one, last_revision=0) for one in shown]
+    count = len(facts.losses) + facts.omitted
     sentences = []
-    for act, group in groupby(shown, _act):
+    for (act, at), group in groupby(shown, lambda one: (_act(one), _time(one) if count > 1 else "")):
         losses = list(group)
-        if losers := [f"{_holder(one)} {_lost(one)}" for one in losses if one.is_lost]:
-            sentences.append(f"{_opening(', and '.join(losers))}{': ' if act else ''}{act}.")
-        else:
-            sentences.append(f"{_opening(act)}.")
+        losers = [f"{_holder(one)} {_lost(one)}" for one in losses if one.is_lost]
+        said = ": ".join(filter(None, (", and ".join(losers), act)))
+        sentences.append(f"At {at}, {said}." if at else f"{_opening(said)}.")
         names = [str(one.holder) if one.is_lost and len(losers) > 1 else "the holder" for one in losses]
         sentences += dict.fromkeys(chain.from_iterable(map(_details, losses, names)))
-    if (count := len(facts.losses) + facts.omitted) > len(shown):
-        last = show_second(facts.losses[-1].at_s)
-        keys = 0 if facts.omitted else sum({one.revision: one.keys for one in facts.losses}.values())
-        total = f" That deleted {keys:,} keys." if keys and all(one.keys for one in facts.losses) else ""
-        sentences.append(f"In all, that happened {count:,} times, the last time at {last}.{total}")
+    if count > len(shown):
+        sentences += _totals(facts)
     if is_long:
-        sentences.append("The previous values can be read at the revision before each write.")
+        sentences.append(f"The previous values can be read at the revision before each write, {_UNLESS_COMPACTED}.")
     if facts.older_summary:
         sentences.append(f'A node of an older release says: "{facts.older_summary}"')
     if emptied := [name for one in facts.losses for name in one.emptied]:
@@ -97,6 +98,34 @@ def thing_of(name: str, *, is_election: bool = False) -> str:
     """Return a phrase for the lock that is stored under `name`, such as "the job report"."""
     title = title_of(name, is_election=is_election)
     return f"{'an' if title.startswith('item') else 'the'} {title}"
+
+
+def wait_of(holder: str, until_revision: int, *, is_certain: bool) -> str:
+    """Return the sentence about a holder that had older keys ahead of it. In a semaphore, it need not have waited."""
+    if is_certain:
+        return f"{_opening(holder)} had waited in line until revision {until_revision}."
+    return f"An older key was ahead of {holder} in the queue until revision {until_revision}."
+
+
+def _time(loss: Loss) -> str:
+    return show_second(loss.at_s) if loss.at_s else ""
+
+
+def _totals(facts: Facts) -> Iterator[str]:
+    """Yield the counts of a whole entry.
+
+    They are lower bounds, because nodes suppress repeated lines, logs have gaps, and the history is compacted.
+    """
+    until = f" up to {at}" if (at := _time(facts.losses[-1])) else ""
+    # One write can hit several holders, and a member that restarts can log a write again.
+    writes = {one.revision or one.lease or one.at_s: one.keys for one in facts.losses}
+    lost = sum(one.is_lost for one in facts.losses)
+    if (count := (lost or len(writes)) + facts.omitted) == 1:
+        return
+    total = f"there were at least {count:,} losses" if lost else f"that happened at least {count:,} times"
+    yield f"In all, {total}{until}."
+    if all(writes.values()):
+        yield f"That deleted at least {sum(writes.values()):,} keys."
 
 
 def _shown(losses: Sequence[Loss]) -> list[Loss]:
@@ -150,7 +179,9 @@ def _lost(loss: Loss) -> str:
 
 def _keys(loss: Loss) -> str:
     """Return a phrase for the keys that the history has found, or an empty string."""
-    others = f" and {'at least ' if loss.has_more_keys else ''}{counted(loss.other_keys, 'other key')}"
+    # The history was searched only for the keys in question, so only the logs can show that the write hit no others.
+    is_exact = loss.keys == 1 + loss.other_keys
+    others = f" and {'' if is_exact else 'at least '}{counted(loss.other_keys, 'other key')}"
     return f"the key {loss.key}{others if loss.other_keys else ''}" if loss.key else ""
 
 
@@ -198,23 +229,28 @@ def _act(loss: Loss) -> str:
 def _details(loss: Loss, holder: str) -> Iterator[str]:
     """Yield the sentences about one holder, whom they call `holder`."""
     if loss.role and not loss.is_lost:
+        may_have_held = loss.role == "waiter" and not loss.is_wait_certain
+        role = "key's owner" if may_have_held else loss.role
         if _is_match(loss.author, loss.holder):
-            yield f"That client's name, user and host match those of the {loss.role}."
+            yield f"That client's name, user and host match those of the {role}."
         else:
-            yield f"The {loss.role} was {loss.holder}." if loss.holder else f"The {loss.role} is unknown."
+            yield f"The {role} was {loss.holder}." if loss.holder else f"The {role} is unknown."
+        if may_have_held:
+            yield "An older key was still ahead of that key in the queue."
     if loss.grantee:
         yield f"The lease {loss.lease} had been granted to {loss.grantee}."
     if loss.waited_until_revision:
-        yield f"{_opening(holder)} had waited in line until revision {loss.waited_until_revision}."
+        yield wait_of(holder, loss.waited_until_revision, is_certain=loss.is_wait_certain)
     if loss.closed_at_s:
-        yield f"A connection that had used that lease closed at {show_second(loss.closed_at_s)}."
+        member = f" to {loss.closed_on}" if loss.closed_on else ""
+        yield f"A connection{member} that had used that lease closed at {show_second(loss.closed_at_s)}."
     if loss.report:
         yield f'{_opening(holder)} says: "{loss.report}".'
-    if not (loss.was_renewed or loss.locks or loss.services):
+    if loss.was_renewed is False and loss.is_lost and not (loss.locks or loss.services):
         yield "The leader had never received a renewal of that lease, so it may have been meant to expire."
     if loss.last_revision:
-        values = "last value is" if loss.key and not loss.other_keys else "last values are"
-        yield f"The {values} in the history at revision {loss.last_revision}."
+        values = "value" if loss.key and not loss.other_keys else "values"
+        yield f"The last {values} can be read at revision {loss.last_revision}, {_UNLESS_COMPACTED}."
     if loss.is_doubtful:
         yield "The logs do not show whether what you asked about was among the deleted keys."
     if not loss.at_s:

@@ -16,6 +16,23 @@ from coord.observe.explain.event import Event
 from coord.types import host_of, program_of
 
 NO_QUORUM: Final = "no_quorum"
+PUBLIC_FIELDS: Final = frozenset({
+    # Facts
+    "losses", "cause", "omitted", "other_expiries", "may_have_more_expiries", "older_summary", "label",
+    # Cause
+    "why", "detail", "outage_s", "is_upper_bound", "refused_by", "refusal", "faulty", "lacking", "has_no_line",
+    # Loss
+    "how", "at_s", "author", "operation", "revision", "lease", "broken", "keys", "prefix", "key", "other_keys",
+    "has_more_keys", "last_revision", "is_doubtful", "is_lost", "holder", "grantee", "role", "locks", "awaited",
+    "elections", "services", "emptied", "has_more_locks", "clients", "leases", "holders", "waited_until_revision",
+    "is_wait_certain", "is_other_client", "is_swept", "silent_s", "is_inherited", "ttl_s", "was_renewed",
+    "closed_at_s", "closed_on", "report",
+    # Actor
+    "name", "user", "address",
+})  # fmt: skip
+"""The fields that JSON and the wire have. A field that has been released must stay. The command of a user without the
+role root words its answer from these fields, and an older node sends fewer, so a default must give the weaker sentence.
+"""
 _LOSSES_EXPORTED: Final = 100
 _Record = TypeVar("_Record", "Actor", "Loss", "Cause", "Facts")
 
@@ -89,7 +106,7 @@ class Loss:
     has_more_keys: bool = False
     """The history's first affected key, the number of others that were asked for, and whether there may be more."""
     last_revision: int = 0
-    """A revision at which the keys still had their last values."""
+    """A revision at which the keys still had their last values, unless a compaction is known to have passed it."""
     is_doubtful: bool = False
     """True if a deleted range covers what the user asked about, but the logs do not show that it existed then."""
 
@@ -111,6 +128,9 @@ class Loss:
     holders: int = 0
     """If a node has logged many expiries in one line: their programs, their number, and how many held locks."""
     waited_until_revision: int = 0
+    """The revision until which an older key was ahead of the holder's in the lock's queue."""
+    is_wait_certain: bool = False
+    """True if a record shows that the older keys made this client wait. In a semaphore, they need not have."""
     is_other_client: bool = False
     """True if the node has compared the client ids of the author and the holder, and they differ."""
     is_swept: bool = False
@@ -120,11 +140,18 @@ class Loss:
     is_inherited: bool = False
     """True if a new leader had taken over the lease. `silent_s` then counts from that, and is only a lower bound."""
     ttl_s: int = 0
-    was_renewed: bool = True
+    was_renewed: bool | None = None
+    """Whether the leader that expired the lease had ever received a renewal, or None if no log line says."""
     closed_at_s: float = 0.0
     """When a connection that had used the lease closed, if no renewal is known after that. This is never a cause."""
+    closed_on: str = ""
+    """The member that logged the end of that connection."""
     report: str = ""
     """The holder's own words about its loss."""
+
+    def after_compaction(self, compact_revision: int) -> Loss:
+        """Return this loss without its `last_revision`, if a compaction up to `compact_revision` has removed that."""
+        return evolve(self, last_revision=0) if self.last_revision < compact_revision else self
 
     def with_things_of(self, other: Loss) -> Loss:
         """Return this loss with the locks and services of another record of it."""
@@ -162,7 +189,7 @@ class Facts:
     losses: tuple[Loss, ...]
     cause: Cause | None = None
     omitted: int = 0
-    """The number of older losses that were left out of `losses`."""
+    """The number of further losses that are known, but were left out of `losses`. None is newer than its last."""
     other_expiries: int = 0
     """The number of other leases with a lock or an instance that expired within five seconds."""
     may_have_more_expiries: bool = False
@@ -172,12 +199,12 @@ class Facts:
     """The text before the summary, which names the cluster if a report covers several."""
 
     def exported(self) -> dict[str, Any]:
-        """Return the facts as plain data for JSON and the wire, without the fields that have their default value."""
+        """Return the public fields as plain data for JSON and the wire, without those that have their default value."""
         kept = self.losses[-_LOSSES_EXPORTED:]
         cut = evolve(self, losses=kept, omitted=self.omitted + len(self.losses) - len(kept))
         return asdict(
             cut,
-            filter=lambda field, value: value != field.default or field.name == "why",
+            filter=lambda field, value: field.name in PUBLIC_FIELDS and (value != field.default or field.name == "why"),
             value_serializer=lambda _, __, value: str(value) if isinstance(value, StrEnum) else value,
         )
 

@@ -68,6 +68,7 @@ class _Entry:
     is_incident: bool
     logged: Incident | None
     losses: list[Loss] = field(factory=list)
+    omitted: int = 0
 
 
 def leases_of(found: Found) -> frozenset[str]:
@@ -93,26 +94,27 @@ def answer(words: Wording, logs: Logged, cluster: str) -> Answer:
         _add(entries, words, end, [loss for _, loss in matches], matches[0][0] if matches else older)
         if end.main.pair.lease and end.time_ms and not end.main.is_waiter:
             near |= _coincidences(found, end, [loss.ttl_s for _, loss in matches if loss.ttl_s], logs.faults)
+    _count_omitted(entries, words)
     # The history no longer has the releases from before the compaction, so their lines stand in for it.
     for one in logs.of_name:
         for loss in _losses(one) if one.kind in KINDS else ():
             if 0 < loss.revision <= found.searched_after and _is_release(loss, found):
                 entry = entries.setdefault(id(one), _Entry("holding_ended", False, None))
-                entry.losses.append(evolve(loss, is_lost=False))
+                entry.losses.append(evolve(loss, is_lost=False).after_compaction(found.compact_revision))
     left = []
     for one in of_name:
         losses = [
-            evolve(loss, last_revision=0) if loss.last_revision < found.compact_revision else loss
+            loss.after_compaction(found.compact_revision)
             for loss in _losses(one)
             if loss not in told and _still_counts(one.kind, loss.revision, found)
         ]
         if shared := next((entry for entry in entries.values() if entry.logged is one and one.kind in KINDS), None):
             shared.losses += losses
         elif one.facts is not None and losses:
-            left.append(one.with_facts(evolve(one.facts, losses=tuple(losses))))
+            left.append(_with_only(one, evolve(one.facts, losses=tuple(losses))))
         elif one.facts is None and _is_shown_as_it_is(one, found):
             left.append(one)
-    if not (entries or found.holders or found.ignored or left):
+    if not (entries or found.holders or found.ignored or found.job or left):
         hint = "" if words.namespace else f" {NAMESPACE_HINT}"
         result.unseen.append(
             f"No such {words.subject.about} was found in the history or the logs for that time range.{hint}"
@@ -177,8 +179,21 @@ def _without_releases(logged: Incident, found: Found) -> Incident | None:
     kept = tuple(one for one in logged.facts.losses if not _is_release(one, found))
     if len(kept) in (0, len(logged.facts.losses)):
         return logged if kept else None
-    times = kept[0].at_s, kept[-1].at_s
-    return evolve(logged, began_s=times[0], ended_s=times[1]).with_facts(evolve(logged.facts, losses=kept))
+    # The losses that a node has left out may have been releases too, so they no longer count.
+    return _with_only(logged, evolve(logged.facts, losses=kept, omitted=0))
+
+
+def _with_only(logged: Incident, facts: Facts) -> Incident:
+    """Return an incident with `facts`, which have some of its losses, and with the times of those."""
+    times = _times(logged, facts)
+    return evolve(logged, began_s=times[0], ended_s=times[1], intervals=(times,)).with_facts(facts)
+
+
+def _times(logged: Incident, facts: Facts) -> tuple[float, float | None]:
+    """Return the period of an entry. Expiries begin when the renewals stopped, which only the logs know."""
+    if facts.cause or facts.omitted:
+        return logged.began_s, logged.ended_s
+    return facts.losses[0].at_s, facts.losses[-1].at_s
 
 
 def _is_release(loss: Loss, found: Found) -> bool:
@@ -219,17 +234,14 @@ def _corrected(words: Wording, holding: Holding, matches: list[tuple[Incident, L
     name = words.key(recipe.name)
     losses = [loss for _, loss in matches if loss.lease == f"{holding.pair.lease:x}"]
     if any(name in loss.awaited for loss in losses):
-        return evolve(holding, is_waiter=True)
+        return evolve(holding, is_waiter=True, waited_until=0, is_wait_certain=True)
     if any(name in (*loss.locks, *loss.services) for loss in losses):
         return evolve(holding, is_waiter=False, is_logged_loss=True)
     return holding
 
 
-def _add(entries: dict[object, _Entry], words: Wording, end: End, lines: list[Loss], logged: Incident | None) -> None:
-    """Add the losses of one write to the entry for their cause, or for their author's repeats of that operation.
-
-    `lines` is what the logs record about the write, and `logged` is the incident that has the first of them.
-    """
+def _kind_of(words: Wording, end: End) -> tuple[str, bool]:
+    """Return the kind of the entry for a write, and whether that entry is an incident."""
     main = end.main
     is_plain = not main.pair.lease and words.subject.about == "key"
     if is_plain or main.is_overwrite:
@@ -238,9 +250,42 @@ def _add(entries: dict[object, _Entry], words: Wording, end: End, lines: list[Lo
         kind = ("service_lost" if recipe.is_service else "lock_lost") if main.is_loss else "holding_ended"
     else:
         kind = f"{words.subject.about}_lost" if main.is_loss else "holding_ended"
-    is_incident = main.is_loss or (is_plain and any(one.is_deleted and one.is_last for one in end.holdings))
+    return kind, main.is_loss or (is_plain and any(one.is_deleted and one.is_last for one in end.holdings))
+
+
+def _count_omitted(entries: dict[object, _Entry], words: Wording) -> None:
+    """Add the older writes that were not selected as examples to the entry for their author's repeats.
+
+    An entry that is based on a loss in the logs has the count of the logs. The last clean release needs no count.
+    """
+    repeats: dict[object, _Entry] = {}
+    for entry in entries.values():
+        last = entry.losses[-1]
+        is_logged = entry.logged is not None and entry.logged.kind in KINDS
+        if last.author and not is_logged and (entry.is_incident or len(entry.losses) > 1):
+            repeats[entry.kind, entry.is_incident, last.how, last.author.program] = entry
+    selected = {end.revision for end in words.found.ends}
+    for end in words.found.all_ends:
+        if end.revision in selected or (author := _actor(end.author)) is None:
+            continue
+        own = repeats.get((*_kind_of(words, end), _how(end), author.program))
+        if own is not None and end.revision < own.losses[-1].revision:
+            own.omitted += len({one.pair.lease for one in end.holdings if one.is_loss} - {0}) or 1
+
+
+def _how(end: End) -> How:
+    kind = end.author.kind if end.author else ""
+    return {EXPIRY: How.EXPIRY, REVOKE: How.REVOKE}.get(kind, How.DELETE if end.main.is_deleted else How.OVERWRITE)
+
+
+def _add(entries: dict[object, _Entry], words: Wording, end: End, lines: list[Loss], logged: Incident | None) -> None:
+    """Add the losses of one write to the entry for their cause, or for their author's repeats of that operation.
+
+    `lines` is what the logs record about the write, and `logged` is the incident that has the first of them.
+    """
+    kind, is_incident = _kind_of(words, end)
     losses = list(_merged(words, end, lines))
-    if logged is not None and logged.kind in KINDS and not main.is_loss:
+    if logged is not None and logged.kind in KINDS and not end.main.is_loss:
         logged = None
     if logged is not None and logged.kind in KINDS:
         cause: object = id(logged)
@@ -274,26 +319,27 @@ def _from_history(words: Wording, end: End) -> Loss:
     pair = main.pair
     recipe = recipe_of(pair)
     names = (words.key(recipe.name),) if recipe else ()
-    kind = end.author.kind if end.author else ""
+    how = _how(end)
     # After a compaction, the value can be read only from the compaction's revision on.
     last_revision = end.revision - 1 if len(end.holdings) > 1 else max(pair.mod_revision, words.found.compact_revision)
     return Loss(
-        how={EXPIRY: How.EXPIRY, REVOKE: How.REVOKE}.get(kind, How.DELETE if main.is_deleted else How.OVERWRITE),
+        how=how,
         at_s=(end.time_ms or 0) / 1000,
-        author=None if kind == EXPIRY else _actor(end.author),
+        author=None if how == How.EXPIRY else _actor(end.author),
         revision=end.revision,
         lease=f"{pair.lease:x}" if pair.lease else "",
         key=words.key(pair.key),
         other_keys=len(end.holdings) - 1,
         has_more_keys=not end.is_whole,
         # The value of a lock's key or an instance is of no use without the holder's session.
-        last_revision=0 if recipe else last_revision,
+        last_revision=0 if recipe or end.revision <= words.found.compact_revision else last_revision,
         is_lost=main.is_loss and bool(pair.lease),
         holder=_actor(main.holder),
         role="waiter" if main.is_waiter else "holder" if pair.lease else "previous writer",
         locks=() if recipe and recipe.is_service else names,
         services=names if recipe and recipe.is_service else (),
         waited_until_revision=main.waited_until,
+        is_wait_certain=main.is_wait_certain and bool(main.is_waiter or main.waited_until),
     )
 
 
@@ -321,8 +367,11 @@ def _with_line(loss: Loss, line: Loss | None, *, is_of_lease: bool) -> Loss:
         is_inherited=line.is_inherited,
         was_renewed=line.was_renewed,
         report=line.report,
+        closed_at_s=line.closed_at_s,
+        closed_on=line.closed_on,
+        is_other_client=line.is_other_client,
+        is_swept=line.is_swept,
     )
-    loss = evolve(loss, closed_at_s=line.closed_at_s, is_other_client=line.is_other_client, is_swept=line.is_swept)
     if loss.is_lost:
         loss = loss.with_things_of(line)
     # The logs name the client that asked for the lease, with its port. The history names the one that wrote the key.
@@ -336,12 +385,12 @@ def _incident(entry: _Entry, cluster: str) -> Incident:
     logged = entry.logged
     losses = tuple(sorted(entry.losses, key=lambda one: one.at_s))
     times: tuple[float, float | None] = losses[0].at_s, losses[-1].at_s
-    facts = Facts(losses=losses)
+    facts = Facts(losses=losses, omitted=entry.omitted)
     advice = advice_of(facts)
     if logged is not None and logged.facts is not None and logged.kind in KINDS:
         facts = evolve(logged.facts, losses=losses)
         advice = logged.advice if facts.cause else advice
-        times = logged.began_s, logged.ended_s
+        times = _times(logged, facts)
     elif logged is not None and logged.facts is None:
         facts = evolve(facts, older_summary=logged.summary)
         advice = logged.advice

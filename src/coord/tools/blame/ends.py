@@ -59,7 +59,9 @@ class Holding:
     is_last: bool
     """True if no later change of the key is known."""
     waited_until: int = 0
-    """If the holder had waited in line: the revision at which the last key ahead of it left."""
+    """The revision at which the key got its turn. If the permits are unknown, the last older key left then."""
+    is_wait_certain: bool = False
+    """True if `is_waiter` and `waited_until` rest on a record, and not on the assumption that there is one permit."""
     holder: Author | None = None
     verdict: Verdict = Verdict.UNKNOWN
     is_logged_loss: bool = False
@@ -106,10 +108,15 @@ def recipe_of(pair: KeyValue) -> OwnedName | None:
     return owned_by(pair.key, pair.lease, LockNote(pair.create_revision)) if pair.lease else None
 
 
+def has_known_permits(pair: KeyValue, permits: Mapping[bytes, int]) -> bool:
+    """Return whether a key belongs to one of the locks in `permits`."""
+    return (recipe := recipe_of(pair)) is not None and recipe.name in permits
+
+
 class Queues:
     """The keys that hold or wait for each lock at one revision, in order of creation.
 
-    `permits` maps the name of each known semaphore to its number of permits.
+    `permits` maps the name of each lock that is in use to its number of permits. Any other is taken to have one.
     """
 
     def __init__(self, pairs: Iterable[KeyValue], permits: Mapping[bytes, int]) -> None:
@@ -169,6 +176,7 @@ def find_ends(writes: Sequence[Write], present: Collection[KeyValue], permits: M
                 is_waiter=queues.is_waiter(one.before),
                 is_last=one.key not in later,
                 waited_until=waited_until.get((one.key, one.before.create_revision), 0),
+                is_wait_certain=has_known_permits(one.before, permits),
             )
             for one in write.keys
             if one.before is not None and (one.key, write.revision) not in taken_at

@@ -56,7 +56,8 @@ def ask_store(
 def _ask(client: BlockingClient, subject: Subject, *, is_root: bool) -> Live:
     header = client.status().header
     deadline = time.monotonic() + _SEARCH_S
-    search = Search(subject, lambda: time.monotonic() > deadline, for_commands.user_of(client), is_root)
+    user = for_commands.user_of(client)
+    search = Search(subject, lambda: time.monotonic() > deadline, user, is_root, time.time() * 1000)
     found = for_commands.run_steps(client, search.steps())
     live = Live(found, cluster=f"{header.cluster_id:x}")
     for lease in () if is_root else sorted(leases_of(found)):

@@ -18,6 +18,8 @@ from coord.client import requests
 from coord.client.admin import history, listings, locks
 from coord.client.admin.authors import Author
 from coord.client.admin.writes import AuthorSearch, Query, Write, newest_writes
+from coord.client.layout import records
+from coord.client.layout.job_status import JobStatus, status_of
 from coord.client.responses import RangeResponse
 from coord.client.steps import Steps, ask_once
 from coord.client.txn import interval
@@ -29,7 +31,18 @@ from coord.protocol.intervals import IntervalSet
 from coord.protocol.locks import SIDES, contender_key, lease_in_name, prefix_of
 from coord.protocol.ops import Method
 from coord.protocol.services import decode_document
-from coord.tools.blame.ends import End, Queues, find_ends, judged, recipe_of, takings, turns, worth_telling, writes_of
+from coord.tools.blame.ends import (
+    End,
+    Queues,
+    find_ends,
+    has_known_permits,
+    judged,
+    recipe_of,
+    takings,
+    turns,
+    worth_telling,
+    writes_of,
+)
 from coord.types import Holder, KeyValue, PermissionType
 
 WRITTEN_KEYS_MAX: Final = 100_000
@@ -39,6 +52,7 @@ _PRESENT_KEYS_MAX: Final = 10_000
 _QUEUES_READ_MAX: Final = 100
 _HOLDERS_SHOWN: Final = 3
 _VALUES_READ_MAX: Final = 200
+_YEAR_3000_MS: Final = 32_503_680_000_000
 
 
 @frozen
@@ -49,6 +63,11 @@ class Subject:
     name: bytes
     since_ms: int = 0
     until_ms: int = 0
+
+    @property
+    def job(self) -> bytes:
+        """The name of the job that is meant if this is a job's name, or the name under which its lock is stored."""
+        return self.name.rstrip(b"/").removesuffix(b"/once/lock")
 
 
 @frozen
@@ -65,6 +84,7 @@ class Held:
     lease: locks.LeaseStatus | None = None
     lock: locks.LockStatus | None = None
     waited_until: int = 0
+    is_wait_certain: bool = False
     is_connected: bool | None = None
     """Whether the connection that asked for the lease is still open, or None if that is not known."""
 
@@ -101,6 +121,9 @@ class Found:
     is_one_key: bool = False
     denied: list[bytes] = field(factory=list)
     why_unknown: str = ""
+    job: JobStatus | None = None
+    """The runs of the job with the queried name, if it has any that are valid and may be read."""
+    is_overdue: bool = False
 
 
 @define
@@ -128,13 +151,14 @@ class _Range:
 class Search:
     """One search of the history of a key, lock or service. It goes no further back once `is_late` returns True.
 
-    `user` is the name with which the caller has logged in, if any.
+    `user` is the name with which the caller has logged in, if any. `now_ms` decides whether a job is overdue.
     """
 
     subject: Subject
     is_late: Callable[[], bool]
     user: str = ""
     is_root: bool = True
+    now_ms: float = 0
     _readable: IntervalSet | None = None
     _found: Found = field(factory=Found)
     _ranges: list[_Range] = field(factory=list)
@@ -160,7 +184,7 @@ class Search:
         present = list({pair.key: pair for one in self._ranges for pair in one.present}.values())
         then = {pair.key: pair for one in self._ranges for pair in one.then}.values()
         listed = yield from self._locks()
-        permits = {lock.name: lock.permits for lock in listed if lock.permits > 1}
+        permits = {lock.name: lock.permits for lock in listed}
         writes = _merged(self._ranges)
         ends = list(self._asked(find_ends(writes, then, permits)))
         queues = Queues(present, permits)
@@ -188,12 +212,15 @@ class Search:
             held = Held(pair, authors.get(pair.mod_revision), authors.get(taken_at[pair.key]), contenders.get(pair.key))
             lock = next((lock for lock in listed if held.request in (*lock.holders, *lock.waiters)), None)
             held = evolve(held, lock=lock, waited_until=waited_until.get((pair.key, pair.create_revision), 0))
+            held = evolve(held, is_wait_certain=has_known_permits(pair, permits))
             found.holders.append((yield from _with_lease(held)))
         found.ignored = [Held(pair, authors.get(pair.mod_revision)) for pair in ignored[:_HOLDERS_SHOWN]]
         found.ignored_count = len(ignored)
         waiting = {pair.key for pair in living} - {pair.key for pair in holders}
         found.waiters = [one for one in contenders.values() if one.key in waiting][:_HOLDERS_SHOWN]
         yield from self._ask_connections()
+        if self.subject.about == "lock":
+            yield from self._ask_job()
         return found
 
     def _read_ranges(self) -> Steps[None]:
@@ -306,6 +333,25 @@ class Search:
             for place, held in enumerate(holders):
                 if (grantee := held.grantee) and grantee.address and (self.is_root or grantee.user == self.user != ""):
                     holders[place] = evolve(held, is_connected=grantee.address in addresses)
+
+    def _ask_job(self) -> Steps[None]:
+        """Note the runs of the job with the queried name, unless its records are invalid or may not be read."""
+        name = os.fsdecode(self.subject.job)
+        with suppress(ValueError, PermissionDenied):
+            prefix = records.prefix_of(name)
+            keys = [_Range(prefix + one, one == records.LOCK) for one in (records.RUNS, records.LOCK, records.SCHEDULE)]
+            if not all(map(self._is_surely_readable, keys)):
+                return
+            job = yield from status_of(name)
+            if job.runs and all(0 <= run.began_ms < _YEAR_3000_MS for run in job.runs):
+                self._found.job = job
+                self._found.is_overdue = job.is_overdue(self.now_ms)
+
+    def _is_surely_readable(self, keys: _Range) -> bool:
+        """Return whether a read of these keys is known to be allowed. A node would log a denied one as a warning."""
+        if self._readable is not None:
+            return self._readable.covers(*intervals.interval(keys.key, keys.end))
+        return self.is_root or any(one.is_prefix and keys.key.startswith(one.key) for one in self._ranges)
 
     def _asked(self, ends: list[End]) -> Iterator[End]:
         for end in ends:

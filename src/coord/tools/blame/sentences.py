@@ -10,9 +10,11 @@ from typing import Any, Final
 
 from attrs import asdict, frozen
 
+from coord.client.layout.job_status import JobStatus
+from coord.client.layout.records import LOST, RUNNING, RunRecord
 from coord.helpers.printable import printable
 from coord.observe.explain.event import counted, listed, show_second, show_time
-from coord.observe.explain.fact_wording import thing_of
+from coord.observe.explain.fact_wording import thing_of, wait_of
 from coord.protocol.locks import is_named_after
 from coord.tools.blame.ends import LOSSES_SHOWN, End, recipe_of
 from coord.tools.blame.search import Found, Held, Subject
@@ -63,6 +65,15 @@ class Wording:
         yield from (printable(self._ignored(one)) for one in found.ignored)
         if (more := found.ignored_count - len(found.ignored)) > 0:
             yield f"Now: service discovery ignores {counted(more, 'more key')} of {name}."
+        if found.job is not None:
+            yield printable(self._job(found.job))
+
+    def _job(self, job: JobStatus) -> str:
+        newest = job.runs[0]
+        said = f"Now: the newest run of the job {self.key(self.subject.job)} {_outcome(newest)}."
+        if newest.status == RUNNING and (ended := next((run for run in job.runs if run.status != RUNNING), None)):
+            said += f" The last run that ended {_outcome(ended)}."
+        return f"{said} The next run is overdue." if self.found.is_overdue else said
 
     def _holder(self, held: Held) -> str:
         pair = held.pair
@@ -88,7 +99,7 @@ class Wording:
         if request is not None and request.value:
             said += f' Its value is "{_text_of(request.value)}".'
         if held.waited_until:
-            said += f" The holder had waited in line until revision {held.waited_until}."
+            said += f" {wait_of('the holder', held.waited_until, is_certain=held.is_wait_certain)}"
         if is_lent:
             said += f" That lease was granted to {grantee}."
         if held.is_connected is not None:
@@ -124,10 +135,11 @@ class Wording:
                 "For earlier times, only the logs are available. They do not record every write, so a later change "
                 "may be missing."
             )
+        # The count is a lower bound, because a write counts once, and a holder of a semaphore can look like a waiter.
         if found.loss_count > LOSSES_SHOWN:
             yield (
-                f"The history shows that a holder lost this {self.subject.about} {found.loss_count:,} times, but only "
-                "the most recent cases are listed. Use --until to see earlier ones."
+                f"The history shows at least {found.loss_count:,} losses. The older ones may not be listed. Use "
+                "--until to see those."
             )
         if found.denied:
             yield (
@@ -172,6 +184,14 @@ class Wording:
             "author": end.author and asdict(end.author),
             "holder": main.holder and asdict(main.holder),
         }
+
+
+def _outcome(run: RunRecord) -> str:
+    """Return what follows the subject in a sentence about a run of a job."""
+    status = {RUNNING: "is still running", LOST: "lost its lock before it had recorded a result"}.get(run.status)
+    error = f": {_text_of(run.error.encode(errors='replace'))}" if run.error else ""
+    began = f"begun by {run.client or 'an unknown client'} at {show_second(run.began_ms / 1000)}"
+    return f"({run.id}, {began}) {status or run.status}{error}"
 
 
 def _text_of(key: bytes) -> str:

@@ -241,7 +241,9 @@ def incidents_of(answer: IncidentsResponse) -> list[Incident]:
         # For deleted keys, a node before 0.10 advises a revert, which can bring back what was deleted on purpose.
         advice = "" if facts is None and any(line.event == KEYS_DELETED for line in one.evidence) else one.advice
         node = one.node or None
-        incidents.append(Incident(one.kind, node, *times, one.summary, advice, evidence, cluster, (times,), facts))
+        incident = Incident(one.kind, node, *times, one.summary, advice, evidence, cluster, (times,))
+        # The summary is worded again, because a node of 0.10 claims more than its facts show.
+        incidents.append(incident.with_facts(facts) if facts else incident)
     return incidents
 
 

@@ -12,6 +12,7 @@ from typing import Final
 
 from attrs import evolve
 
+from coord.observe.event_spec import LIST_ITEMS_SHOWN
 from coord.observe.explain.event import Event, level_of, listed, show_second
 from coord.observe.explain.evidence import own_fields
 from coord.observe.explain.facts import Actor, Facts, How, Loss
@@ -92,6 +93,12 @@ def holder_lines(logs: Logs, expiry: Event) -> list[Event]:
     return [one for one in near if one.text("lease") == expiry.text("lease")]
 
 
+def was_renewed(expiry: Event) -> bool | None:
+    """Return whether the leader had ever renewed an expired lease, or None if its line does not say."""
+    value = expiry.line.get("was_renewed")
+    return value if isinstance(value, bool) else None
+
+
 def loss_of_keys(logs: Logs, event: Event) -> Loss:
     """Return the facts in a `client.keys.deleted` line, or in a line of the audit log."""
     revision = int(event.number("revision"))
@@ -99,13 +106,20 @@ def loss_of_keys(logs: Logs, event: Event) -> Loss:
         how=How.CHANGE, at_s=event.at_s, author=Actor.of(event), operation=event.text("operation"), revision=revision
     )
     if event.name == AUDITED:
-        return evolve(write, key=listed(event.texts("keys")))
+        names = event.texts("keys")
+        if len(names) <= LIST_ITEMS_SHOWN:
+            return evolve(write, key=listed(names))
+        # The last item of a list that the node has cut short is no key.
+        return evolve(write, key=f"{names[0]} and at least {len(set(names[:-1])) - 1} more")
     keys = int(event.number("keys"))
     prefix = event.key("prefix", is_beginning=keys > 1)
     write = evolve(write, keys=keys, prefix=prefix, lease=event.text("lease"), last_revision=max(revision - 1, 0))
+    write = write.after_compaction(logs.compact_revision)
     if not is_expiry(event):
         return evolve(write, how=How.REVOKE if write.lease else How.DELETE)
-    holder = next((Actor.of(one) for one in holder_lines(logs, event) if one.text("peer")), None)
+    lines = holder_lines(logs, event)
+    holder = next((Actor.of(one) for one in lines if one.text("peer")), None)
+    write = evolve(write, was_renewed=was_renewed(lines[0]) if lines else None)
     return evolve(write, how=How.EXPIRY, author=None, holder=holder, role="holder" if holder else "")
 
 
@@ -164,7 +178,7 @@ def _action(logs: Logs, run: list[Event]) -> Finding:
     last = run[-1]
     cause = sentence_about(last, f"{_did(logs, last)}.")
     if len(run) > 1:
-        cause += f" That happened {len(run)} times, most recently at {show_second(last.at_s)}."
+        cause += f" That happened at least {len(run)} times up to {show_second(last.at_s)}."
     return Finding(
         kind="action",
         node=None,

@@ -20,7 +20,7 @@ from coord.observe.explain.fact_wording import TOGETHER_S
 from coord.observe.explain.facts import Actor, Facts, How, Loss, Why
 from coord.observe.explain.keys import key_of
 from coord.observe.explain.logs import Finding, Logs, runs
-from coord.observe.explain.rules.actions import AUDITED, KEYS_DELETED, REPORTED, loss_of_keys
+from coord.observe.explain.rules.actions import AUDITED, KEYS_DELETED, REPORTED, loss_of_keys, was_renewed
 from coord.observe.explain.rules.lease_causes import (
     Reason,
     last_ttl,
@@ -161,8 +161,9 @@ def _expired(expiry: Event, report: Event | None, closing: Event | None) -> Loss
         holders=int(expiry.number("holders")),
         silent_s=expiry.seconds("silent_ms"),
         is_inherited=expiry.text("counted_from") in ("election", "checkpoint"),
-        was_renewed=expiry.line.get("was_renewed") is not False,
+        was_renewed=was_renewed(expiry),
         closed_at_s=closing.at_s if closing else 0.0,
+        closed_on=closing.node if closing else "",
         report=report.text("reason") if report else "",
     )
 
