@@ -97,6 +97,16 @@ def test_a_replaced_member_was_not_accepted_again() -> None:
     assert (loss.summary, loss.ended_s, "do this" in loss.advice) == (f"{LOST} {CANNOT}", 1020, False)
 
 
+def test_a_rollback_that_nobody_has_refused_gets_no_word_about_refusals() -> None:
+    story = Story(3)
+    story.start(10, "n2", boot=1)
+    story.say(10, "n1", "peer.hello.refused", "n2", code="not-ready")
+    story.lines = [one for one in story.lines if one["node"] != "n2" or one["event"] != "node.service.ready"]
+    (loss,) = (one for one in report(story) if one.kind == "disk_rollback")
+    assert (loss.summary.startswith(OLDER), WAITS in loss.summary) == (True, False)
+    assert loss.advice.startswith("Find out what rolled back the disk of n2")
+
+
 def breaks(earlier: int, receivers: tuple[str, ...] = ("n3",)) -> Story:
     """The links from n1 break every ten seconds. Only n3 has logged the newest break, which has not ended."""
     story = Story(3)
@@ -151,6 +161,18 @@ def test_a_witness_whose_link_came_back_keeps_no_break_open() -> None:
     assert [OVER in one.summary for one in report(story, live(unhealthy=["n2"]))] == [True]
 
 
+@pytest.mark.parametrize("has_ended", [False, True])
+def test_a_pause_is_no_break_of_a_link(has_ended: bool) -> None:
+    story = breaks(3)
+    story.say(60, "n2", "peer.link.lost", "n1", direction="out", end="silent", silent_ms=3000)
+    story.say(62, "n2", "peer.link.failed", "n1", is_unanswered=True)
+    for name in ("n2", "n3") if has_ended else ():
+        story.link(70, name, "n1")
+    story.lose_log("n1")
+    _, pause = report(story, live(unhealthy=["n3"]))
+    assert (pause.kind, OVER in pause.summary) == ("member_paused", not has_ended)
+
+
 @pytest.mark.parametrize(("unhealthy", "ends_s"), [([], [1050.01, 1100]), (["n3"], [None])])
 def test_the_live_status_ends_a_break_whose_end_may_be_in_a_gap(unhealthy: list[str], ends_s: list[object]) -> None:
     story = breaks(3)
@@ -191,6 +213,12 @@ def test_an_unexplained_exit_asks_only_for_an_unread_log(is_read: bool, advice: 
     if not is_read:
         story.lose_log("n2")
     assert [(one.kind, one.advice) for one in report(story)] == [("unknown", f"Start n2 again. {advice}")]
+
+
+def test_an_explained_exit_keeps_its_advice() -> None:
+    story = Story(3)
+    story.start(10, "n2", boot=2)
+    assert ["memory ran out" in one.advice for one in report(story)] == [True]
 
 
 def test_a_missing_leader_is_described_truly_if_no_member_is_missing() -> None:

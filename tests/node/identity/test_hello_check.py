@@ -322,6 +322,7 @@ def test_a_log_of_an_earlier_term_has_lost_entries_however_long_it_is() -> None:
     answer = check_hello(evolve(HELLO, last_index=140, evidence=RollbackEvidence(last=(2, 140))), KNOWING)
     assert isinstance(answer, Refusal)
     assert (answer.code, answer.evidence) == (RefusalCode.LOST_ENTRIES, KNOWING.evidence)
+    assert "its disk was rolled back, or files of its log were deleted" in answer.text
 
 
 @pytest.mark.parametrize(
