@@ -82,6 +82,13 @@ MUTANTS: Final = (
         "pause_s",
     ),
     _mutant(
+        "dial ever faster as a lease runs out",
+        "a_holder_finds_no_leader",
+        _RECONNECT,
+        "if rotation.isolated_in_row < _ISOLATED_CAPPED_MAX:",
+        "if True:",
+    ),
+    _mutant(
         "abort slow dials for an isolated member",
         "the_healthy_member_is_far",
         _RECONNECT,

@@ -182,6 +182,17 @@ async def no_member_has_a_leader(cluster: Cluster) -> None:
         await client.put("k", b"x")
 
 
+async def a_holder_finds_no_leader(cluster: Cluster) -> None:
+    """A holder dials seven times for its lease, and does not dial ever faster as the lease runs out."""
+    await cluster.leader()
+    balancer = _balancer(cluster)
+    async with balancer.client() as client, client.session(_TTL_S):
+        cluster.partition()
+        await cluster.advance(0.9 * _TTL_S)
+        assert len(balancer.dialed_at) == 1 + 7
+        cluster.heal()
+
+
 async def an_idle_client_has_a_standby(cluster: Cluster) -> None:
     """A standby connection is not replaced merely because its member is isolated, as the next one may be too."""
     await cluster.leader()
@@ -224,6 +235,7 @@ ISOLATION_SCENARIOS: Final[dict[str, Scenario]] = {
         a_disk_stalls,
         a_hello_is_stale,
         no_member_has_a_leader,
+        a_holder_finds_no_leader,
         an_idle_client_has_a_standby,
         the_quorum_was_lost_long_before,
     )

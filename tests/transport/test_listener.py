@@ -117,6 +117,28 @@ def test_a_burst_of_connections_is_throttled_and_a_few_are_accepted_at_once() ->
     assert len(together) > 20 if sys.platform == "linux" else len(together) == 1
 
 
+@pytest.mark.parametrize(("is_one_by_one", "batch"), [(False, 4), (True, 1)])
+def test_connections_are_accepted_one_by_one_on_request(is_one_by_one: bool, batch: int) -> None:
+    passes = Counter()
+
+    async def main() -> None:
+        [listener] = listen("127.0.0.1", 0)
+        with listener, ExitStack() as stack, trio.CancelScope() as scope:
+
+            def take(sock: socket.socket) -> None:
+                sock.close()
+                passes[trio.lowlevel.current_task()._schedule_points] += 1
+                if passes.total() == 9:
+                    scope.cancel()
+
+            for _ in range(9):
+                stack.enter_context(socket.create_connection(listener.getsockname()))
+            await accept_all(listener, take, lambda why, pause_s: pytest.fail(why), lambda: is_one_by_one)
+
+    run(main, MockClock(autojump_threshold=0))
+    assert max(passes.values()) == batch
+
+
 @pytest.mark.parametrize("pass_s", [0.001, 0.005])
 def test_the_last_connection_of_a_large_burst_is_accepted_before_its_client_times_out(pass_s: float) -> None:
     taken = Counter(int(at) for at in admitted(2_000, pass_s))

@@ -47,14 +47,16 @@ class ListenSockets:
         nursery: trio.Nursery,
         on_accept: Callable[[Url, socket.socket], None],
         on_pause: Callable[[Url, str, float], None],
+        is_one_by_one: Callable[[], bool] = lambda: False,
     ) -> None:
         """Start tasks in `nursery` that pass each accepted socket to `on_accept`, with the URL it arrived at.
 
         `on_pause(url, why, seconds)` is called when accepting has to pause because file descriptors or memory have run
-        out.
+        out. `is_one_by_one` is that of `accept_all`.
         """
         for url, sock in self._sockets:
-            nursery.start_soon(accept_all, sock, partial(on_accept, url), partial(on_pause, url), name="accept")
+            callbacks = partial(on_accept, url), partial(on_pause, url), is_one_by_one
+            nursery.start_soon(accept_all, sock, *callbacks, name="accept")
 
     def close(self) -> None:
         """Close all sockets. Accepted connections go on."""

@@ -97,17 +97,19 @@ async def accept_all(
     listener: socket.socket,
     on_accept: Callable[[socket.socket], None],
     on_pause: Callable[[str, float], None],
+    is_one_by_one: Callable[[], bool] = lambda: False,
 ) -> None:
     """Pass each connection to `on_accept`, until cancelled. `on_accept` then owns the socket, which is non-blocking.
 
     If the process or the host runs out of file descriptors or memory, call `on_pause(why, seconds)`, and retry after
-    that many seconds.
+    that many seconds. While `is_one_by_one()` is true, each pass of the event loop accepts only one connection, so that
+    the passes stay short.
     """
     pause_s = _PAUSE_S
     while True:
         try:
             await trio.lowlevel.wait_readable(listener)
-            await _accept_queued(listener, on_accept)
+            await _accept_queued(listener, on_accept, is_one_by_one)
             pause_s = _PAUSE_S
         except OSError as error:
             if error.errno in _EXHAUSTED:
@@ -120,7 +122,9 @@ async def accept_all(
             # accepting.
 
 
-async def _accept_queued(listener: socket.socket, on_accept: Callable[[socket.socket], None]) -> None:
+async def _accept_queued(
+    listener: socket.socket, on_accept: Callable[[socket.socket], None], is_one_by_one: Callable[[], bool]
+) -> None:
     """Accept connections, at a throttled rate, until the kernel's queue is empty. Raises `OSError`."""
     count = 1
     throttle = AcceptThrottle()
@@ -133,7 +137,7 @@ async def _accept_queued(listener: socket.socket, on_accept: Callable[[socket.so
             if _prepare(sock):
                 on_accept(sock)
         await trio.sleep(throttle.pause_s(_queue_length(listener), trio.current_time()))
-        count = throttle.due(trio.current_time())
+        count = throttle.due(trio.current_time(), 1 if is_one_by_one() else _BATCH_MAX)
 
 
 @define
@@ -161,9 +165,9 @@ class AcceptThrottle:
         self._longest = max(self._longest, waiting)
         return max(0.0, self._next_at - now)
 
-    def due(self, now: float) -> int:
+    def due(self, now: float, count_max: int = _BATCH_MAX) -> int:
         """Return how many connections to accept now. The batch is larger if a busy event loop has fallen behind."""
-        count = min(_BATCH_MIN + int(max(0.0, now - self._next_at) / self._each_s), _BATCH_MAX)
+        count = min(_BATCH_MIN + int(max(0.0, now - self._next_at) / self._each_s), count_max)
         self._next_at += count * self._each_s
         return count
 
