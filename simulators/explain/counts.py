@@ -52,7 +52,7 @@ def contradictions(incident: Incident, lines: Sequence[Line]) -> Iterator[str]:
     """Yield what an entry says against its own facts, or against the log `lines` from which it was made."""
     if (said := incident.facts) is None:
         return
-    lines = [one for one in lines if one["cluster"] == incident.cluster]
+    lines = [one for one in lines if one.get("cluster") == incident.cluster]
     compacted = max((one["revision"] for one in lines if one["event"] in _COMPACTIONS), default=0)
     for revision, reservation in _VALUES.findall(incident.summary):
         revisions = [int(revision)] if revision else [one.revision - 1 for one in said.losses]
@@ -62,7 +62,7 @@ def contradictions(incident: Incident, lines: Sequence[Line]) -> Iterator[str]:
             yield "another last revision"
     if any(0 < one.last_revision < compacted for one in said.losses):
         yield "the values may have been compacted"
-    yield from _false_times(incident.summary, said)
+    yield from _false_times(incident.summary.removeprefix(said.label), said)
     closings = [one for one in lines if one["event"] == "lease.connection.closed"]
     expiries = [one for one in lines if one["event"] == "lease.holder.expired"]
     for loss in said.losses:

@@ -432,6 +432,7 @@ def test_a_total_is_exact_or_a_lower_bound(summary: str, why: str) -> None:
     ],
 )
 def test_a_sentence_must_agree_with_the_logs(summary: str, compacted: int, lie: dict[str, Any], why: str) -> None:
-    incident = evolve(entry(DELETE, evolve(DELETE, **lie)), summary=summary)
+    facts = Facts(losses=(DELETE, evolve(DELETE, **lie)), label="Cluster c: ")
+    incident = evolve(entry(DELETE), summary=facts.label + summary, facts=facts)
     lines = [{"cluster": "", "event": "store.compaction.started", "revision": compacted}]
     assert next(contradictions(incident, lines), "") == why
