@@ -10,6 +10,7 @@ from coord.client.admin.authors import Author
 from coord.client.admin.incidents import Evidence
 from coord.client.admin.locks import LeaseStatus
 from coord.client.admin.writes import Write, WrittenKey
+from coord.client.layout.job_status import JobStatus
 from coord.client.responses import Header
 from coord.observe.explain.event import show_time
 from coord.observe.explain.explainer import Explainer
@@ -545,3 +546,70 @@ def test_the_facts_of_a_node_of_0_10_are_worded_with_the_weaker_sentences():
     (told,) = incidents_of(incidents.IncidentsResponse(Header(1, 1, 1, 1), [sent], False, {}))
     for words in ("A connection that had", "at revision 6, unless", "at least 151 times"):
         assert words in told.summary
+
+
+def test_a_write_that_is_no_example_counts_each_of_its_holders():
+    store = Store()
+    for leases in ((1, 2), *[(1,)] * LOSSES_SHOWN):
+        for lease in leases:
+            store.put(b"a/x%d" % lease, lease)
+        store.delete(*(b"a/x%d" % lease for lease in leases), by=TOOL)
+    assert [one.facts.omitted for one in store.answer().incidents] == [2]
+
+
+def test_a_total_has_no_write_that_is_newer_than_its_entry():
+    store = Store()
+    for key, author in ((b"a", APP), (b"a", TOOL), (b"a", APP), (b"a", TOOL), (b"a", TOOL), (b"b", GO), (b"b", GO)):
+        store.put(key, by=author)
+    store.put(b"a", by=TOOL)
+    for key, author in ((b"c", APP), (b"c", TOOL), (b"d", APP), (b"d", TOOL), (b"d", TOOL), (b"b", GO)):
+        store.put(key, by=author)
+    told = next(one for one in store.answer().changes if one.facts.losses[0].author.name == TOOL.name)
+    assert ([one.revision for one in told.facts.losses], told.facts.omitted) == ([10, 12], 4)
+
+
+def test_losses_that_the_logs_list_are_not_counted_again_from_the_history():
+    store = Store()
+    lines = []
+    for lease in range(1, 9):
+        store.put(b"a/%d" % lease, lease)
+        revision = store.delete(b"a/%d" % lease, by=TOOL)
+        lines.append(taken(by=TOOL, lease=str(lease), revision=revision, at_s=1000 + revision))
+    (told,) = store.answer(*logged(*lines), about="lock").incidents
+    assert (len(told.facts.losses), told.facts.omitted, told.began_s, told.ended_s) == (8, 0, 1002, 1016)
+
+
+@pytest.mark.parametrize(("first", "omitted", "began_s"), [(TOOL, 50, 900), (APP, 0, 1004)])
+def test_what_a_node_has_left_out_counts_only_if_its_losses_include_no_release(first, omitted, began_s):
+    store = Store()
+    for lease, holder in ((1, first), (2, TOOL)):
+        store.put(b"a/%d" % lease, lease, by=holder)
+        store.delete(b"a/%d" % lease)
+    (sent,) = logged(taken(holder=first), taken(holder=TOOL, revision=4, lease="2", at_s=1004))
+    sent = evolve(sent, began_s=900, facts=evolve(sent.facts, omitted=50))
+    (told,) = store.answer(sent, about="lock").incidents
+    assert (told.facts.omitted, told.began_s, told.ended_s) == (omitted, began_s, 1004)
+
+
+def test_an_expiry_is_dated_by_the_last_renewal():
+    store = Store()
+    store.put(b"a/1", 1)
+    store.delete(b"a/1", by=EXPIRY)
+    (told,) = store.answer(*logged(expiry("1", locks=["a"])), about="lock").incidents
+    assert (told.began_s, told.ended_s, told.facts.losses[0].is_wait_certain) == (999, 1002, False)
+
+
+@pytest.mark.parametrize("job", [None, JobStatus([], None)])
+def test_a_job_with_a_record_is_found_without_any_history(job):
+    assert any("No such lock" in one for one in Store().answer(about="lock", job=job).unseen) == (job is None)
+
+
+def test_only_the_delete_of_a_key_that_is_still_missing_is_an_incident_if_its_writer_made_it():
+    store = Store()
+    store.put(b"a")
+    store.delete(b"a")
+    assert [(one.kind, one.facts.losses[0].how) for one in store.answer().incidents] == [("keys_deleted", "delete")]
+    store.put(b"a")
+    store.put(b"a", by=TOOL)
+    told = store.answer()
+    assert (told.incidents, [one.facts.losses[0].how for one in told.changes]) == ([], ["delete", "overwrite"])

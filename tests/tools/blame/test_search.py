@@ -214,17 +214,21 @@ def test_the_runs_of_a_job_are_read_only_with_the_permission():
                 await root.user_add(name, "secret")
                 await root.role_add(name)
                 await root.user_grant(name, name)
-            for prefix in ("a/", "b/once/lock/"):
+            for prefix in ("a/", "b/once/lock/", "c/once/"):
                 await root.role_grant("ann", "read", prefix, prefix=True)
                 await root.put(f"{prefix[0]}/once/runs", record("failed"))
-            await root.role_grant("ann", "read", "b/once/lock")
+            for key in ("b/once/lock", "d"):
+                await root.role_grant("ann", "read", key)
             await root.role_grant("ann", "read", "/locks/", prefix=True)
             await root.auth_enable(insecure=True)
         async with cluster.client(user="ann", password="secret") as ann:
-            assert (await ask(ann, "lock", "a", user="ann")).job.is_failing
+            for name in ("a", "c/once/lock"):
+                assert (await ask(ann, "lock", name, user="ann")).job.is_failing
             for user in ("ann", ""):
                 assert (await ask(ann, "lock", "b/once/lock", user=user, is_root=False)).job is None
             assert not lines(cluster, ("client.read.denied",))
             assert (await ask(ann, "lock", "a", is_root=False)).job.is_failing
+            assert (await ask(ann, "lock", "d", is_root=False)).job is None
+            assert "txn" not in [one.get("operation") for one in lines(cluster, ("client.read.denied",))]
 
     play(scene)
