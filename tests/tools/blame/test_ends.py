@@ -591,6 +591,12 @@ def test_what_a_node_has_left_out_counts_only_if_its_losses_include_no_release(f
     assert (told.facts.omitted, told.began_s, told.ended_s) == (omitted, began_s, 1004)
 
 
+def test_an_entry_that_keeps_all_its_losses_keeps_its_times():
+    (sent,) = logged(taken(by=TOOL), taken(by=TOOL, revision=4, lease="2", at_s=1004))
+    sent = evolve(sent, began_s=1001, ended_s=1005, intervals=((1001, 1002), (1004, 1005)))
+    assert Store().answer(sent, about="lock").incidents == [sent]
+
+
 def test_an_expiry_is_dated_by_the_last_renewal():
     store = Store()
     store.put(b"a/1", 1)

@@ -185,13 +185,15 @@ def _without_releases(logged: Incident, found: Found) -> Incident | None:
 
 def _with_only(logged: Incident, facts: Facts) -> Incident:
     """Return an incident with `facts`, which have some of its losses, and with the times of those."""
-    times = _times(logged, facts)
-    return evolve(logged, began_s=times[0], ended_s=times[1], intervals=(times,)).with_facts(facts)
+    if (times := _times(logged, facts)) != (logged.began_s, logged.ended_s):
+        logged = evolve(logged, began_s=times[0], ended_s=times[1], intervals=(times,))
+    return logged.with_facts(facts)
 
 
 def _times(logged: Incident, facts: Facts) -> tuple[float, float | None]:
     """Return the period of an entry. Expiries begin when the renewals stopped, which only the logs know."""
-    if facts.cause or facts.omitted:
+    has_all = {one.at_s for one in facts.losses} == {one.at_s for one in _losses(logged)}
+    if has_all or facts.cause or facts.omitted:
         return logged.began_s, logged.ended_s
     return facts.losses[0].at_s, facts.losses[-1].at_s
 
