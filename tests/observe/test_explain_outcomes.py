@@ -73,11 +73,11 @@ def test_without_the_field_neither_outcome_is_promised(fields: dict[str, object]
 
 
 @pytest.mark.parametrize(("node", "cause"), [("n2", LOST), ("n3", OLDER)])
-def test_the_own_log_of_a_member_tells_that_it_has_lost_entries(node: str, cause: str) -> None:
+def test_the_own_log_of_a_member_tells_what_it_has_lost_but_no_outcome(node: str, cause: str) -> None:
     story = Story(3)
     story.say(10, node, "peer.link.refused", "n1", code="lost-entries")
     story.say(10.1, "n2", "node.past.lost")
-    assert [one.summary for one in report(story) if one.kind == "disk_rollback"] == [f"{cause} {WAITS}"]
+    assert [one.summary for one in report(story) if one.kind == "disk_rollback"] == [f"{cause} {NO_END}"]
 
 
 @pytest.mark.parametrize("can_rejoin", [False, True])

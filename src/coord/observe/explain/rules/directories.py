@@ -179,7 +179,7 @@ def _rollback(logs: Logs, name: str, run: list[Event]) -> Finding:
     if verdict is not None and not verdict.line["can_rejoin"]:
         cause += f" {verdict.node} found that it cannot rejoin by itself."
         remedy = RiskyAdvice(f"{verdict.node} says: {verdict.text('reason').rstrip('.')}.")
-    elif verdict is not None or (noticed and not refusals):
+    elif verdict is not None:
         lasting = "It cannot vote until the other members accept it."
     elif refusals:
         remedy = f"The reason for the refusal says what to do, and --verbose shows it. {advice}"
