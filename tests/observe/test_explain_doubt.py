@@ -119,11 +119,11 @@ def after_restore(
         ({"url": "http://trial:2380"}, False),
     ],
 )
-def test_one_log_shows_that_a_restored_cluster_has_replaced_the_old_one(
+def test_one_log_shows_that_a_restored_cluster_serves_at_an_old_address(
     options: dict[str, Any], is_replaced: bool
 ) -> None:
     text = after_restore(**options).text
-    assert ("A restored cluster has replaced this cluster" in text) == is_replaced
+    assert ("A restored cluster then began to serve at an address of this cluster." in text) == is_replaced
     assert ("It has not come back" in text) != is_replaced
 
 

@@ -39,7 +39,8 @@ def incident_of(logs: Logs, finding: Finding, now: Present | None) -> Incident:
         state = "It is over now."
     elif ended_s == inf and finding.began_s <= logs.replaced_s < inf:
         ended_s = logs.replaced_s
-        state = "A restored cluster has replaced this cluster."
+        # The members whose logs were not read may still serve, so the restored cluster need not have replaced this one.
+        state = "A restored cluster then began to serve at an address of this cluster."
     elif ended_s == inf and (holds or not finding.events or logs.would_show_end(finding)):
         state = finding.lasting
         advice = finding.remedy or advice
