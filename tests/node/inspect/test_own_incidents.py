@@ -82,7 +82,9 @@ async def test_a_broken_lock_of_another_is_not_named(cluster, root, client):
         await root.break_lock((await root.locks(name)).locks[0].holders[0])
         await trio.sleep(1)
     (summary,), _ = await told(client)
-    broken = re.findall(r"lost the lock (\S+): admin \(user root\) at admin broke the lock (.*?) with", summary)
+    broken = re.findall(
+        r"lost the lock (\S+): admin \(user root\) at admin broke the lock (\(of others\)|[\w/]+)", summary
+    )
     assert broken == [("app/beside", "(of others)"), ("app/own", "app/own")]
 
 
@@ -100,7 +102,7 @@ async def test_a_revoke_by_another_user_is_told_once(cluster, root, client):
     (revoked, broken), _ = await told(client)
     lost = re.findall(r"app \(user ann\) at app lost the lock (\S+): admin \(user root\) at admin revoked", revoked)
     assert lost == ["app/first", "app/second"]
-    assert "broke the lock app/broken " in broken
+    assert "broke the lock app/broken" in broken
     assert [one.summary for one in (await root.incidents()).incidents] == [revoked, broken]
     assert (await told(client, lock="own"))[0] == []
 

@@ -619,3 +619,21 @@ def test_only_the_delete_of_a_key_that_is_still_missing_is_an_incident_if_its_wr
     store.put(b"a", by=TOOL)
     told = store.answer()
     assert (told.incidents, [one.facts.losses[0].how for one in told.changes]) == ([], ["delete", "overwrite"])
+
+
+def test_a_key_that_a_transaction_overwrote_is_not_among_the_keys_that_it_deleted():
+    store = Store()
+    store.put(b"a")
+    store.put(b"a", by=TOOL)
+    result = store.answer(*logged(RANGE | {"prefix": "u/", "operation": "txn"}))
+    (told,) = [*result.incidents, *result.changes]
+    assert "overwrote the key a (revision 2)." in told.summary
+
+
+def test_the_key_of_a_waiter_is_found():
+    assert "No such" not in str(Store().answer(waiter_count=1).unseen)
+
+
+def test_a_search_with_since_does_not_claim_to_have_reached_the_compaction():
+    (said,) = Wording(Subject("key", b"a", since_ms=1), b"", Found(compact_revision=7)).extent()
+    assert "back to the time of --since, but not beyond the last compaction, at revision 7." in said

@@ -6,6 +6,7 @@ import re
 import pytest
 import trio
 
+from coord import op
 from coord.client.layout.records import Due
 from coord.client.recipes.runner.aio import run
 from coord.errors import PermissionDenied
@@ -198,9 +199,9 @@ def test_the_present_has_the_runs_of_a_job():
                 assert await said(invalid) == "Now: nobody holds a."
             lease = (await app.lease_grant(60)).id
             fence = await app.put(f"a/once/lock/{lease:x}", b"", lease=lease)
-            assert (await said(record("running", fence=fence))).endswith(f"{newest} is still running.")
+            assert (await said(record("running", fence=fence))).endswith(f"{newest} is still recorded as running.")
             both = await said(record("running", "failed", "succeeded", fence=fence))
-            assert re.search(r"is still running\. The last run that ended \(r1, .*\) failed: exit status 3\.$", both)
+            assert re.search(r"as running\. The last run that ended \(r1, .*\) failed: exit status 3\.$", both)
             assert (await ask(app, "key", "a")).job is None
 
     play(scene)
@@ -230,5 +231,102 @@ def test_the_runs_of_a_job_are_read_only_with_the_permission():
             assert (await ask(ann, "lock", "a", is_root=False)).job.is_failing
             assert (await ask(ann, "lock", "d", is_root=False)).job is None
             assert "txn" not in [one.get("operation") for one in lines(cluster, ("client.read.denied",))]
+
+    play(scene)
+
+
+async def contend(client, name, value=b""):
+    lease = (await client.lease_grant(60)).id
+    await client.put(f"{name}/{lease:x}", value, lease=lease)
+    return f"{name}/{lease:x}"
+
+
+async def present(client, about, name, **options):
+    return now(await ask(client, about, name, **options), about, name.encode())
+
+
+def test_no_key_or_holder_is_called_absent_unless_the_search_shows_that(monkeypatch):
+    async def scene(cluster):
+        async with cluster.client("app") as app:
+            for key in ("db", "db/x", "db_pool"):
+                await app.put(key, b"")
+            await app.delete("db")
+            await app.delete("db/x")
+            assert await present(app, "key", "db") == "Now: there is no key db, and no key begins with db/."
+            await contend(app, "w")
+            assert (await present(app, "key", await contend(app, "w"))).startswith("Now: 1 waiter in line")
+            async with app.lock("x/read"):
+                assert await present(app, "lock", "x/read") == "Now: the search found no holder for x/read."
+            await contend(app, "big/read")
+            for key in ("big/0", "big/1"):
+                await app.put(key, b"")
+            monkeypatch.setattr("coord.tools.blame.search._PRESENT_KEYS_MAX", 2)
+            assert await present(app, "lock", "big") == "Now: the search found no holder for big."
+            await contend(app, "w")
+            assert "Now: at least 1 waiter in line" in await present(app, "lock", "w")
+
+    play(scene)
+
+
+@pytest.mark.slow
+def test_a_lock_whose_keys_may_not_be_read_is_not_called_free():
+    async def scene(cluster):
+        async with cluster.client("tool") as root:
+            for name in ("root", "ann"):
+                await root.user_add(name, "secret")
+                await root.role_add(name)
+                await root.user_grant(name, name)
+            await root.role_grant("ann", "read", "a")
+            await root.role_grant("ann", "read", "b", prefix=True)
+            await contend(root, "a")
+            await root.auth_enable(insecure=True)
+        async with cluster.client(user="ann", password="secret") as ann:
+            assert await present(ann, "lock", "a", user="ann") == "Now: the search found no holder for a."
+            assert await present(ann, "lock", "b", user="ann") == "Now: nobody holds b."
+
+    play(scene)
+
+
+def test_a_client_of_etcd_that_waits_for_a_nested_lock_is_no_holder():
+    async def scene(cluster):
+        async with cluster.client("app") as app, cluster.client("grpc-go/1.59.0") as etcd:
+            await contend(app, "a/sub")
+            lease = (await etcd.lease_grant(60)).id
+            await etcd.txn(then=[op.put(f"a/{lease:x}", b"", lease=lease)])
+            said = await present(app, "lock", "a")
+            assert said.startswith("Now: the search found no holder for a. Now: 1 waiter in line")
+
+    play(scene)
+
+
+def test_only_keys_that_are_known_to_be_instances_are_called_so(monkeypatch):
+    async def scene(cluster):
+        async with cluster.client("app") as app:
+            value = b'{"address": "10.0.0.5:80"}'
+            await contend(app, "a/instance/eu", value)
+            assert "because it is not directly below a/instance/." in await present(app, "service", "a")
+            for _ in range(5):
+                await contend(app, "a/instance", value)
+                await contend(app, "b/instance", b"?")
+            assert "a has 2 more instances." in await present(app, "service", "a")
+            await app.put("a/config", b"", lease=(await app.lease_grant(60)).id)
+            assert "a has at least 3 more keys." in await present(app, "service", "a")
+            monkeypatch.setattr("coord.tools.blame.search._VALUES_READ_MAX", 4)
+            said = await present(app, "service", "b")
+            assert ("holds the key b/instance/" in said, "ignores at least 1 more key" in said) == (True, True)
+
+    play(scene)
+
+
+@pytest.mark.parametrize("was_idle", [False, True])
+def test_the_permits_of_today_say_nothing_of_the_time_before_a_lock_was_idle(was_idle):
+    async def scene(cluster):
+        async with cluster.client("app") as app:
+            keys = [await contend(app, "a") for _ in range(2 if was_idle else 3)]
+            for key in keys[:2]:
+                await app.delete(key)
+            await contend(app, "a")
+            held = (await ask(app, "lock", "a")).ends[0].main
+            assert (held.waited_until > 0, held.is_wait_certain) == (True, not was_idle)
 
     play(scene)

@@ -64,8 +64,7 @@ def summary_of(facts: Facts) -> str:
         sentences.append(f"The previous values can be read at the revision before each write, {_UNLESS_COMPACTED}.")
     if facts.older_summary:
         sentences.append(f'A node of an older release says: "{facts.older_summary}"')
-    if emptied := [name for one in facts.losses for name in one.emptied]:
-        sentences.append(f"No instance of {listed(emptied)} was left.")
+    sentences += _emptied(facts.losses)
     if facts.cause is not None:
         sentences += _causes(facts.cause, facts.losses[0])
     if facts.other_expiries:
@@ -128,6 +127,17 @@ def _totals(facts: Facts) -> Iterator[str]:
         yield f"That deleted at least {sum(writes.values()):,} keys."
 
 
+def _emptied(losses: Sequence[Loss]) -> Iterator[str]:
+    """Yield the sentence about the services that lost their last instance."""
+    emptied_s = {name: one.at_s for one in losses for name in one.emptied}
+    # If a node has not examined all keys, the number of such services is unknown.
+    names = list(emptied_s)[: _EXAMPLES if any(one.has_more_locks for one in losses) else None]
+    if any(one.at_s > emptied_s[name] for one in losses for name in one.services if name in emptied_s):
+        yield f"For a time, no instance of {listed(names)} was left."
+    elif names:
+        yield f"No instance of {listed(names)} was left."
+
+
 def _shown(losses: Sequence[Loss]) -> list[Loss]:
     """Choose the losses to spell out. Of the repeats that hit the same thing, those are the newest and the largest."""
     newest: dict[object, int] = {}
@@ -161,9 +171,12 @@ def _things(loss: Loss) -> str:
     if len(things) > 1 and things == [f"the lock {name}" for name in loss.locks]:
         things = [f"the locks {listed(loss.locks)}"]
     things += [f"an instance of the service {name}" for name in loss.services]
-    if loss.has_more_locks:
-        amount = f"the locks of {loss.holders} sessions" if loss.holders > 1 else "many locks"
-        things = [f"{amount}, such as {listed([*loss.locks, *loss.services][:_EXAMPLES])}"]
+    if loss.has_more_locks and loss.holders > 1:
+        return f"the locks of {loss.holders} sessions, such as {listed([*loss.locks, *loss.services][:_EXAMPLES])}"
+    if loss.has_more_locks and things:
+        # The keys that a node has not examined may be those of locks, of instances, or only of a waiter.
+        some = [thing_of(name, is_election=name in loss.elections) for name in loss.locks[:_EXAMPLES]]
+        return listed([*(some or things[:_EXAMPLES]), "possibly more"])
     return listed(things) if things else ""
 
 
@@ -212,7 +225,7 @@ def _act(loss: Loss) -> str:
         case How.REVOKE:
             act = f"{who} revoked the lease {loss.lease}{effect}"
         case How.BREAK:
-            act = f"{who} broke the lock {loss.broken} with 'coord locks break'{effect}"
+            act = f"{who} broke the lock {loss.broken}{effect}"
         case How.CHANGE:
             act = f"{who} changed {loss.key} by {loss.operation}"
         case How.OVERWRITE:
@@ -246,7 +259,8 @@ def _details(loss: Loss, holder: str) -> Iterator[str]:
         yield f"A connection{member} that had used that lease closed at {show_second(loss.closed_at_s)}."
     if loss.report:
         yield f'{_opening(holder)} says: "{loss.report}".'
-    if loss.was_renewed is False and loss.is_lost and not (loss.locks or loss.services):
+    # A leader that has taken over the lease, even after its own restart, does not know of the renewals before that.
+    if loss.was_renewed is False and loss.is_lost and not (loss.is_inherited or loss.locks or loss.services):
         yield "The leader had never received a renewal of that lease, so it may have been meant to expire."
     if loss.last_revision:
         values = "value" if loss.key and not loss.other_keys else "values"

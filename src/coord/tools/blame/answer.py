@@ -114,7 +114,7 @@ def answer(words: Wording, logs: Logged, cluster: str) -> Answer:
             left.append(_with_only(one, evolve(one.facts, losses=tuple(losses))))
         elif one.facts is None and _is_shown_as_it_is(one, found):
             left.append(one)
-    if not (entries or found.holders or found.ignored or found.job or left):
+    if not (entries or found.holders or found.waiter_count or found.ignored or found.job or left):
         hint = "" if words.namespace else f" {NAMESPACE_HINT}"
         result.unseen.append(
             f"No such {words.subject.about} was found in the history or the logs for that time range.{hint}"
@@ -140,7 +140,8 @@ def _losses(logged: Incident) -> tuple[Loss, ...]:
 
 def _belongs_to(loss: Loss, end: End) -> bool:
     if loss.revision:
-        return loss.revision == end.revision
+        # A transaction can delete some keys and overwrite others. The line about its deletes says nothing of its puts.
+        return loss.revision == end.revision and (end.main.is_deleted or loss.how != How.DELETE)
     # If the author of the delete is unknown, the holder may have released the key cleanly long before its lease ended.
     # In that case the log line must also be close in time.
     is_near = end.author is not None or abs(loss.at_s - (end.time_ms or 0) / 1000) <= _SAME_TIME_S

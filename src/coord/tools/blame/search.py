@@ -109,6 +109,12 @@ class Found:
     ignored_count: int = 0
     """The first few keys of a service that discovery ignores, and the number of all such keys."""
     has_more_keys: bool = False
+    has_other_keys: bool = False
+    """True if `holder_count` includes keys that are not known to be those of a lock's holders, or of instances."""
+    has_unread_values: bool = False
+    """True if a service has more keys than were checked for a valid value."""
+    may_miss_holders: bool = False
+    """True if the name may have a holder although none was found."""
     ends: list[End] = field(factory=list)
     """The deletes and overwrites selected for display, a subset of `all_ends`."""
     all_ends: list[End] = field(factory=list)
@@ -119,6 +125,8 @@ class Found:
     """The time of the oldest write that was read. Only set if the search stopped early at its size or time limit."""
     is_cut: bool = False
     is_one_key: bool = False
+    has_exact_key: bool = False
+    """True if the name is that of a key, so that keys which merely begin with the name were not searched."""
     denied: list[bytes] = field(factory=list)
     why_unknown: str = ""
     job: JobStatus | None = None
@@ -162,7 +170,6 @@ class Search:
     _readable: IntervalSet | None = None
     _found: Found = field(factory=Found)
     _ranges: list[_Range] = field(factory=list)
-    _has_exact_key: bool = False
     _until: int = 0
     """The newest revision to search."""
     _keys_left: int = WRITTEN_KEYS_MAX
@@ -186,12 +193,17 @@ class Search:
         listed = yield from self._locks()
         permits = {lock.name: lock.permits for lock in listed}
         writes = _merged(self._ranges)
-        ends = list(self._asked(find_ends(writes, then, permits)))
+        newest_first = sorted(filter(recipe_of, present), key=lambda pair: -pair.create_revision)
+        in_use_since = {prefix_of(pair.key): pair.create_revision for pair in newest_first}
+        ends = [_with_permits_of_then(end, in_use_since) for end in self._asked(find_ends(writes, then, permits))]
         queues = Queues(present, permits)
         ignored = yield from self._ignored(present)
         ignored_keys = {pair.key for pair in ignored}
         living = [pair for pair in present if self._concerns(pair) and pair.key not in ignored_keys]
-        holders = sorted((pair for pair in living if not queues.is_waiter(pair)), key=lambda pair: -pair.mod_revision)
+        # A client of etcd also waits for the keys of nested locks, which only the listing shows.
+        blocked = {one.key for lock in listed for one in lock.waiters}
+        holders = [pair for pair in living if not (queues.is_waiter(pair) or pair.key in blocked)]
+        holders.sort(key=lambda pair: -pair.mod_revision)
         search = AuthorSearch()
         shown = holders[:_HOLDERS_SHOWN]
         continued = takings(writes)
@@ -206,6 +218,7 @@ class Search:
         found.holder_count = len(holders)
         found.waiter_count = len(living) - len(holders)
         found.has_more_keys = any(one.has_more_keys for one in self._ranges)
+        self._note_doubts(holders, listed)
         waited_until = turns(writes, then, permits)
         contenders = {one.key: one for lock in listed for one in (*lock.holders, *lock.waiters)}
         for pair in shown:
@@ -223,6 +236,23 @@ class Search:
             yield from self._ask_job()
         return found
 
+    def _note_doubts(self, holders: list[KeyValue], listed: list[locks.LockStatus]) -> None:
+        """Note what the keys that were read do not show about the holders."""
+        found = self._found
+        name = self.subject.name.rstrip(b"/")
+        is_service = self.subject.about == "service"
+        recipes = map(recipe_of, holders)
+        found.has_other_keys = found.has_unread_values or any(
+            not one or one.is_service != is_service for one in recipes
+        )
+        found.may_miss_holders = (
+            found.has_more_keys
+            or found.waiter_count > 0
+            or any(key.startswith(name) for key in found.denied)
+            # The keys of a lock named `a/read` or `a/instance` are taken for those of `a`.
+            or (self.subject.about == "lock" and any(lock.name == name and lock.holders for lock in listed))
+        )
+
     def _read_ranges(self) -> Steps[None]:
         name = self.subject.name
         if self.subject.about != "key":
@@ -237,7 +267,7 @@ class Search:
         else:
             # The name is an exact key, so do not search other keys that merely begin with it: the history of `db` must
             # not be buried under that of `db_pool`. Keys below `db/` are still searched.
-            self._has_exact_key = True
+            self._found.has_exact_key = True
             self._found.is_one_key = True
             if any(map(recipe_of, self._ranges[0].versions)):
                 queue = prefix_of(name)
@@ -316,6 +346,7 @@ class Search:
         # Discovery also ignores an invalid value. The values can be large, so only some are read.
         options: requests.RangeOptions = {"prefix": True, "limit": _VALUES_READ_MAX}
         read = (yield from ask_once(requests.range_(prefix, options, 0))).kvs if pairs else []
+        self._found.has_unread_values = len(pairs) > _VALUES_READ_MAX
         invalid = {pair.key for pair in read if decode_document(pair.value) is None}
         invalid |= {pair.key for pair in pairs if not pair.lease or pair.key != contender_key(prefix, pair.lease)}
         return [pair for pair in pairs if pair.key in invalid]
@@ -364,13 +395,22 @@ class Search:
         """Return whether a key belongs to the queried name, rather than to another lock or service nested under it."""
         name = self.subject.name
         if self.subject.about == "key":
-            return pair.key == name or pair.key.startswith(name + (b"/" if self._has_exact_key else b""))
+            return pair.key == name or pair.key.startswith(name + (b"/" if self._found.has_exact_key else b""))
         name = name.rstrip(b"/")
         if (recipe := recipe_of(pair)) is not None:
             return is_named(os.fsdecode(recipe.name), os.fsdecode(name))
         if not pair.key.startswith(name + b"/"):
             return True
         return bool(pair.lease) and (self.subject.about == "service" or prefix_of(pair.key) == name + b"/")
+
+
+def _with_permits_of_then(end: End, in_use_since: dict[bytes, int]) -> End:
+    """Trust today's number of permits only if the lock has been in use since `end`. An idle one can get another."""
+    holdings = []
+    for one in end.holdings:
+        is_in_use = in_use_since.get(prefix_of(one.pair.key), end.revision) < end.revision
+        holdings.append(evolve(one, is_wait_certain=False) if one.is_wait_certain and not is_in_use else one)
+    return evolve(end, holdings=holdings)
 
 
 def _readable_by(user: str) -> Steps[IntervalSet]:

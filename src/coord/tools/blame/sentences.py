@@ -13,14 +13,16 @@ from attrs import asdict, frozen
 from coord.client.layout.job_status import JobStatus
 from coord.client.layout.records import LOST, RUNNING, RunRecord
 from coord.helpers.printable import printable
+from coord.mvcc.sessions.locks import INSTANCES
 from coord.observe.explain.event import counted, listed, show_second, show_time
 from coord.observe.explain.fact_wording import thing_of, wait_of
-from coord.protocol.locks import is_named_after
+from coord.protocol.locks import is_named_after, prefix_of
 from coord.tools.blame.ends import LOSSES_SHOWN, End, recipe_of
 from coord.tools.blame.search import Found, Held, Subject
 from coord.types import KeyValue, host_of
 
 _KEY_BYTES_SHOWN: Final = 200
+_NOUNS: Final = {"key": "key", "lock": "holder", "service": "instance"}
 
 
 @frozen
@@ -38,7 +40,7 @@ class Wording:
     def thing(self, pair: KeyValue, *, is_election: bool = False) -> str:
         """Return a phrase that names what the key represents: a plain key, a lock or a service instance."""
         recipe = recipe_of(pair)
-        if recipe is None:
+        if recipe is None or (recipe.is_service and self.found.has_unread_values):
             return f"the key {self.key(pair.key)}"
         if recipe.is_service:
             return f"an instance of the service {self.key(recipe.name)}"
@@ -50,23 +52,40 @@ class Wording:
         name = self.key(self.subject.name)
         yield from (printable(self._holder(one)) for one in found.holders)
         if not found.holders:
-            yield {
-                "key": f"Now: there is no key {name}." if found.is_one_key else f"Now: no key begins with {name}.",
-                "lock": f"Now: nobody holds {name}.",
-                "service": f"Now: the service {name} has no instance.",
-            }[self.subject.about]
+            yield from self._absence(name)
+        bound = "at least " if found.has_more_keys else ""
         if (more := found.holder_count - len(found.holders)) > 0:
-            noun = {"key": "key", "lock": "holder", "service": "instance"}[self.subject.about]
-            yield f"Now: {name} has {'at least ' if found.has_more_keys else ''}{counted(more, f'more {noun}')}."
+            noun = "key" if found.has_other_keys else _NOUNS[self.subject.about]
+            is_bound = bound or (noun == "key" and (found.waiter_count or found.ignored or self.subject.about != "key"))
+            yield f"Now: {name} has {'at least ' if is_bound else ''}{counted(more, f'more {noun}')}."
         if found.waiter_count:
             first = listed(str(one.lease.holder or "an unknown client") for one in found.waiters)
             first = f", beginning with {first}" if found.waiters else ""
-            yield printable(f"Now: {counted(found.waiter_count, 'waiter')} in line{first}. 'coord locks' lists them.")
+            waiters = bound + counted(found.waiter_count, "waiter")
+            yield printable(f"Now: {waiters} in line{first}. 'coord locks' lists them.")
         yield from (printable(self._ignored(one)) for one in found.ignored)
         if (more := found.ignored_count - len(found.ignored)) > 0:
-            yield f"Now: service discovery ignores {counted(more, 'more key')} of {name}."
+            bound = "at least " if found.has_unread_values else bound
+            yield f"Now: service discovery ignores {bound}{counted(more, 'more key')} of {name}."
         if found.job is not None:
             yield printable(self._job(found.job))
+
+    def _absence(self, name: str) -> Iterator[str]:
+        """Yield the sentence for a name without a holder. It claims nothing about keys that were not read."""
+        found = self.found
+        about = self.subject.about
+        if about == "key" and found.waiter_count:
+            return
+        if found.may_miss_holders:
+            yield f"Now: the search found no {_NOUNS[about]} for {name}."
+        elif about != "key":
+            yield f"Now: nobody holds {name}." if about == "lock" else f"Now: the service {name} has no instance."
+        elif found.is_one_key:
+            yield f"Now: there is no key {name}."
+        elif found.has_exact_key:
+            yield f"Now: there is no key {name}, and no key begins with {name}/."
+        else:
+            yield f"Now: no key begins with {name}."
 
     def _job(self, job: JobStatus) -> str:
         newest = job.runs[0]
@@ -112,7 +131,10 @@ class Wording:
     def _ignored(self, held: Held) -> str:
         pair = held.pair
         why = "its name does not end with the id of its lease" if pair.lease else "it has no lease"
-        if pair.lease and is_named_after(pair.key, pair.lease):
+        prefix = self.subject.name.rstrip(b"/") + INSTANCES
+        if prefix_of(pair.key) != prefix and pair.lease:
+            why = f"it is not directly below {self.key(prefix)}"
+        elif is_named_after(pair.key, pair.lease):
             why = "its value is not valid JSON for a service instance"
         written = f"{held.writer or 'An unknown author'} wrote it at revision {pair.mod_revision}"
         return f"Now: service discovery ignores the key {self.key(pair.key)}, because {why}. {written}."
@@ -125,6 +147,11 @@ class Wording:
             yield (
                 f"The history was searched back to revision {found.searched_after + 1}{at}. Use --until to search "
                 "further back."
+            )
+        elif found.compact_revision and self.subject.since_ms:
+            yield (
+                "The history was searched back to the time of --since, but not beyond the last compaction, at revision "
+                f"{found.compact_revision}."
             )
         elif found.compact_revision:
             yield f"The history was searched back to the last compaction, at revision {found.compact_revision}."
@@ -188,7 +215,9 @@ class Wording:
 
 def _outcome(run: RunRecord) -> str:
     """Return what follows the subject in a sentence about a run of a job."""
-    status = {RUNNING: "is still running", LOST: "lost its lock before it had recorded a result"}.get(run.status)
+    # The lock of a run outlives its process until the lease expires.
+    statuses = {RUNNING: "is still recorded as running", LOST: "lost its lock before it had recorded a result"}
+    status = statuses.get(run.status)
     error = f": {_text_of(run.error.encode(errors='replace'))}" if run.error else ""
     began = f"begun by {run.client or 'an unknown client'} at {show_second(run.began_ms / 1000)}"
     return f"({run.id}, {began}) {status or run.status}{error}"
