@@ -380,7 +380,7 @@ def test_an_expiry_that_only_the_history_has_gets_no_cause():
     store.put(b"a/1", 1)
     store.delete(b"a/1", by=EXPIRY)
     (told,) = store.answer(about="lock").incidents
-    assert told.summary.endswith("the logs do not show why. The log line about that expiry is missing.")
+    assert told.summary.endswith("show why. The log line about that expiry is missing, or you may not read it.")
 
 
 def test_the_deletes_of_one_client_in_the_history_are_one_entry():

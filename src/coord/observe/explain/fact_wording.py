@@ -294,6 +294,6 @@ def _causes(cause: Cause, first: Loss) -> Iterator[str]:
     if cause.faulty:
         yield f"{listed(cause.faulty)} had a fault around that time."
     if cause.has_no_line:
-        yield "The log line about that expiry is missing."
+        yield "The log line about that expiry is missing, or you may not read it."
     if cause.lacking:
         yield f"Log lines of {listed(cause.lacking)} from that time are missing."

@@ -6,7 +6,7 @@ The functions are generators (`Steps`) that yield their requests to the caller, 
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from hashlib import sha256
 from itertools import islice
@@ -404,7 +404,7 @@ class Search:
         return bool(pair.lease) and (self.subject.about == "service" or prefix_of(pair.key) == name + b"/")
 
 
-def _with_permits_of_then(end: End, in_use_since: dict[bytes, int]) -> End:
+def _with_permits_of_then(end: End, in_use_since: Mapping[bytes, int]) -> End:
     """Trust today's number of permits only if the lock has been in use since `end`. An idle one can get another."""
     holdings = []
     for one in end.holdings:
