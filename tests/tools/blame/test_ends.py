@@ -637,3 +637,27 @@ def test_the_key_of_a_waiter_is_found():
 def test_a_search_with_since_does_not_claim_to_have_reached_the_compaction():
     (said,) = Wording(Subject("key", b"a", since_ms=1), b"", Found(compact_revision=7)).extent()
     assert "back to the time of --since, but not beyond the last compaction, at revision 7." in said
+
+
+@pytest.mark.parametrize(
+    ("about", "found", "says"),
+    [
+        ("key", Found(), "no key begins with a."),
+        ("key", Found(is_one_key=True, has_exact_key=True), "there is no key a."),
+        ("service", Found(), "the service a has no instance."),
+        ("key", Found(holder_count=2), "a has 2 more keys."),
+        ("key", Found(holder_count=2, waiter_count=1), "a has at least 2 more keys."),
+        ("service", Found(ignored_count=2), "service discovery ignores 2 more keys of a."),
+    ],
+)
+def test_the_present_is_exact_if_all_keys_were_read_and_counted(about, found, says):
+    assert f"Now: {says}" in Wording(Subject(about, b"a"), b"", found).present()
+
+
+@pytest.mark.parametrize(
+    ("since_ms", "compacted", "end"),
+    [(0, 0, "its start"), (1, 0, "the time of --since"), (0, 7, "the last compaction, at revision 7")],
+)
+def test_the_extent_names_the_only_bound_of_the_search(since_ms, compacted, end):
+    words = Wording(Subject("key", b"a", since_ms), b"", Found(compact_revision=compacted))
+    assert list(words.extent()) == [f"The history was searched back to {end}."]
