@@ -280,6 +280,13 @@ def _gave_up_first(loss: Fact, truth: Truth) -> bool:
     return any(one.began_s < first_s for one in _before("holder gave up", loss, truth))
 
 
+def _restore_ended_session(loss: Fact, truth: Truth) -> bool:
+    """S38: a client of coord ends its session when it meets the restored cluster, whatever becomes of its renewal."""
+    began_s = min(one.began_s for one in _before("holder began", loss, truth))
+    first_s = min(one.began_s for one in _before("refusal", loss, truth))
+    return bool(loss.details["holder"][0] and truth.find(["restored"], None, began_s, first_s))
+
+
 def _applied_s(fact: Fact, truth: Truth) -> float | None:
     """Return when the process that has proposed an entry was seen to have applied it, or None if it ended before."""
     details = fact.details
@@ -323,8 +330,10 @@ def cause_of(fact: Fact, truth: Truth) -> str:
     """Return the true cause of a loss, or the kind of an action."""
     if fact.details.get("how") != "expiry":
         return str(fact.details.get("how", fact.kind))
-    if _was_refused(fact, truth) and not (_outage_follows_refusals(fact, truth) or _gave_up_first(fact, truth)):
-        return "refused renewals"
+    if _was_refused(fact, truth):
+        others = _outage_follows_refusals, _gave_up_first, _restore_ended_session
+        if not any(is_cause(fact, truth) for is_cause in others):
+            return "refused renewals"
     return "dead holder" if fact.details["is_calm"] and _before("holder left", fact, truth) else "expiry in a fault"
 
 

@@ -76,6 +76,31 @@ def test_an_outage_is_counted_from_the_last_time_that_a_leader_may_have_served(f
     assert f"no leader answered for {outage_s}.0 s" in why_lost(story, 140, term)
 
 
+def test_a_start_in_a_later_term_shows_that_lines_about_a_leader_may_be_lost():
+    story = Story(3)
+    story.say(50, "n1", "raft.leader.found", leader="b", term=2)
+    story.say(100, "n1", "raft.leader.lost", leader="b", reason=UNHEARD, term=2)
+    story.say(100, "n1", "peer.link.failed", "n2", began=True)
+    restart(story, 137, "n1", 136)
+    story.say(137, "n1", "raft.state.restored", term=3)
+    story.names.remove("n2")
+    story.lose_log("n2")
+    assert "no leader answered for 3.0 s" in why_lost(story, 140, 4)
+
+
+@pytest.mark.parametrize(("client", "has_gap"), [("app", True), ("app", False), ("", True)])
+def test_a_refusal_is_no_certain_cause_if_a_gap_may_hide_a_restore(client, has_gap):
+    story = Story()
+    story.go_on(97)
+    story.seq["n1"] += has_gap
+    story.say(100, "n1", "raft.election.won", term=2)
+    story.say(101, "n1", "client.read.denied", client=client, **REFUSAL)
+    story.say(104, "n1", "lease.holder.expired", term=2, silent_ms=4000, counted_from="election", **HOLDER)
+    story.go_on(200)
+    ((_, summary),) = told(story, "lock_lost")
+    assert ("The renewals were refused" in summary) != (bool(client) and has_gap)
+
+
 @pytest.mark.parametrize(("has_earlier_leader", "outage_s"), [(True, 3), (False, 41)])
 def test_a_gap_hides_a_leader_only_if_a_term_is_known_to_be_skipped(has_earlier_leader, outage_s):
     story = Story(3)

@@ -11,6 +11,7 @@ from coord.observe.explain.explainer import Explainer
 from coord.observe.explain.incident import Incident
 from coord.observe.explain.present import Present
 from coord.observe.explain.wording import _CHECK
+from tests.observe.test_explain_blackouts import told
 from tests.observe.test_explain_doubt import IDS, Story
 
 LOST = "n2 has lost entries of its log."
@@ -226,3 +227,15 @@ def test_a_missing_leader_is_described_truly_if_no_member_is_missing() -> None:
     story.say(10, "n3", "cluster.leader.missing", ms=1000, missing=[], reason="reads are not confirmed", began=True)
     (warning,) = report(story)
     assert warning.advice.endswith("If there are members that it cannot reach, `missing` lists them.")
+
+
+def test_a_refusal_ends_when_each_refusing_member_has_accepted_the_member_or_logged_the_end():
+    story = Story(3)
+    for node in ("n1", "n2"):
+        story.say(100, node, "peer.hello.refused", "n3", code="key", reason="no", began=True)
+    ended = {"condition": "peer.hello.refused", "began_seq": story.seq["n1"], "count": 2, "lasted_ms": 5000}
+    story.link(101, "n2", "n3")
+    story.say(110, "n1", "log.condition.ended", "n3", code="key", reason="no", **ended)
+    story.go_on(200)
+    ((_, summary),) = told(story, "peer_refused")
+    assert "ongoing" not in summary

@@ -16,7 +16,7 @@ from coord.observe.explain.facts import NO_QUORUM, Cause, Why
 from coord.observe.explain.logs import Finding, Interval, Logs, joined
 from coord.observe.explain.rules.changes import RESTORED
 from coord.observe.explain.rules.leaderless import known_until_s
-from coord.observe.explain.rules.outages import LEADER_KNOWN, TIMEOUT_S
+from coord.observe.explain.rules.outages import LEADER_KNOWN, TIMEOUT_S, unheard_since_s
 
 _CLOCK_STARTED: Final = "lease.clock.started"
 _ELECTION_S: Final = 5.0
@@ -46,7 +46,7 @@ def reason_of_expiry(logs: Logs, expiry: Event, report: Event | None) -> Reason:
         refusal = None
     detail = refusal.text("reason").removeprefix("etcdserver: ").rstrip(".") if refusal else ""
     change = next((one for one in logs.findings if one.kind == "access_lost" and refusal in one.events), None)
-    if refusal is not None and (is_certain or said == "refused"):
+    if refusal is not None and ((is_certain and not _may_have_left(logs, refusal, expiry)) or said == "refused"):
         return Reason(Cause(why=Why.REFUSED, detail=detail), change, refusal)
     if restore := _restore_before(logs, expiry):
         return Reason(Cause(why=Why.RESTORE), restore)
@@ -105,7 +105,8 @@ def _is_upper_bound(fault: Finding) -> bool:
 
 
 def _members_of(faults: list[Finding]) -> tuple[str, ...]:
-    return tuple(sorted({name for one in faults for name in one.away}))
+    """Return the members that had these faults. If the cause is unknown, the fault may have been the witness's own."""
+    return tuple(sorted({name for one in faults if one.kind != "unknown" for name in one.away}))
 
 
 def _outage_before(logs: Logs, expiry: Event, faults: list[Finding]) -> tuple[bool, Finding | None, float]:
@@ -196,16 +197,22 @@ def _was_led_since(logs: Logs, ended_s: float, expiry: Event) -> bool:
 
 
 def _last_led_s(logs: Logs, expiry: Event, since_s: float) -> float:
-    """Return the last time at which a leader may have been elected, before the one under which the lease expired."""
+    """Return the last time at which a leader may have served, before the one under which the lease expired."""
     earlier = [one for one in logs.named(*LEADER_KNOWN, until_s=since_s) if one.term < expiry.term]
-    if not earlier:
-        return -inf
-    last = earlier[-1]
-    if last.term + 1 == expiry.term or known_until_s(logs, expiry.node, last.at_s) >= since_s:
-        return last.at_s
+    elected_s = earlier[-1].at_s if earlier else -inf
+    # A leader is not lost when it is elected, but when its followers last hear from it.
+    losses = logs.named("raft.leader.lost", since_s=elected_s, until_s=since_s)
+    led_s = max([elected_s, *map(unheard_since_s, losses[:1])])
+    # A killed process can lose its last lines without leaving a gap. Its successor then starts in a later term.
+    starts = logs.named("raft.state.restored", since_s=elected_s, until_s=since_s)
+    terms = [one.term for one in earlier[-1:]] + [one.term for one in starts if one.node == expiry.node]
+    is_whole = all(term <= terms[0] for term in terms)
+    is_whole &= not earlier or known_until_s(logs, expiry.node, elected_s) >= since_s
+    if is_whole or (earlier and earlier[-1].term + 1 == expiry.term):
+        return led_s
     # The terms in between may have had a leader whose lines are lost, for example in a power cut. The cluster is
     # known to have had no leader only since the new leader's last restart, or since the last gap in its log.
-    return max(last.at_s, logs.coverage.run_at(expiry.node, since_s)[0], logs.coverage.ran_since(expiry.node, since_s))
+    return max(led_s, logs.coverage.run_at(expiry.node, since_s)[0], logs.coverage.ran_since(expiry.node, since_s))
 
 
 def _follows_gap(logs: Logs, faults: list[Finding], expiry: Event) -> bool:
@@ -232,6 +239,18 @@ def _restore_before(logs: Logs, expiry: Event) -> Finding | None:
     first = next(iter(logs.named(*LEADER_KNOWN, since_s=restore.began_s)), expiry)
     is_first = logs.coverage.has_no_gap(restore.events[0].node, restore.began_s, first.at_s)
     return restore if is_first and first.term == expiry.term else None
+
+
+def _may_have_left(logs: Logs, refusal: Event, expiry: Event) -> bool:
+    """Return whether a restore may have ended the holder's session before it was refused.
+
+    coord's clients, which have a name, end their sessions when they meet a restored cluster (S38).
+    """
+    if not refusal.text("client") or not _is_inherited(expiry):
+        return False
+    since_s = silent_since_s(logs, expiry)
+    is_hidden = not logs.coverage.has_no_gap(expiry.node, since_s - _ELECTION_S, since_s)
+    return is_hidden or _restore_before(logs, expiry) is not None
 
 
 def _outages_in(logs: Logs, since_s: float, until_s: float) -> list[Finding]:

@@ -127,7 +127,8 @@ def refused_peers(logs: Logs) -> Iterator[Finding]:
             if _may_pass(logs, name, run) or _may_be_old_hello(logs, name, run):
                 continue
             if code not in _COPIED:
-                ended_s = min(ended_s, _accepted_s(logs, name, run[-1]))
+                ends_s = (min(logs.end_of([event]), _accepted_s(logs, name, event)) for event in run)
+                ended_s = min(max(ends_s), _accepted_s(logs, name, run[-1]))
             reason = next(one.text("reason") for one, side in zip(run, sides, strict=True) if side[0] == name)
             refusing = listed(sorted(by for one, by in sides if one == name))
             text = f"{refusing} refused {name} ({code}): {reason.rstrip('.')}."
