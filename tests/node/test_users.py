@@ -592,6 +592,16 @@ def test_the_audit_names_each_deleted_key_and_the_user() -> None:
     play(scenario, audited())
 
 
+def test_the_audit_does_not_say_that_a_plain_put_has_changed_no_key() -> None:
+    async def scenario(machine: SimHost, node: Node) -> None:
+        client = SimClient(node)
+        await client.put(b"k", b"")
+        await client.write(Op.DELETE_RANGE, [b"absent"])
+        assert [line["no_key_changed"] for line in machine.log.of("client.change.made")] == [None, True]
+
+    play(scenario, audited())
+
+
 def test_the_audit_names_the_keys_that_an_import_has_put_and_deleted() -> None:
     async def scenario(machine: SimHost, node: Node) -> None:
         await secure(SimClient(node))

@@ -120,7 +120,9 @@ class Audit(Part):
             if applied.kind in _LEADER_OPERATIONS and self.is_leader():
                 yield from self._log_leaders_entry(applied)
             return
-        changes = {change.revision: change for change in applied.changes if isinstance(change, Changes)}
+        # Plain puts are applied as one run. Only the full audit has lines for them, so only it pays for their events.
+        own = ((change.revision, change) for change in applied.changes if isinstance(change, Changes))
+        changes: dict[int, Sequence[RawEvent]] = dict(applied.events if self.is_full else own)
         for position, ((frame, address, sink), write, answer) in enumerate(_written(made, applied.answers)):
             notes = applied.notable.get(position, ()) if applied.notable else ()
             if write[1] == Op.COMPACT and frame.principal == SYSTEM.name:
@@ -160,7 +162,7 @@ class Audit(Part):
             self.log(event, client=writer.name or None, user=writer.user, peer=writer.address or None, **fields)
 
     def _log_break(
-        self, writer: WritingClient, deletion: Deletion, guard: list[Any], changes: dict[int, Changes]
+        self, writer: WritingClient, deletion: Deletion, guard: list[Any], changes: dict[int, Sequence[RawEvent]]
     ) -> Iterator[None]:
         """Log that a lock was forcibly broken, which shows as a lease revoke with a fence.
 
@@ -277,7 +279,7 @@ class Audit(Part):
             )
 
     def _log_write(
-        self, changes: dict[int, Changes], writer: WritingClient, write: list[Any], answer: Answer
+        self, changes: dict[int, Sequence[RawEvent]], writer: WritingClient, write: list[Any], answer: Answer
     ) -> Iterator[None]:
         _, op, _, arguments = write
         revision, is_done, _ = answer
