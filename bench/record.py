@@ -24,7 +24,7 @@ RESULTS: Final = sides.BENCH / "results.json"
 _ALONE: Final = [row.name for row in ROWS if row.clients == 1 and row.unit == "/s"]
 _OTHERS: Final = [row.name for row in ROWS if row.name not in _ALONE]
 COMMANDS: Final = {
-    "side_by_side": f"side_by_side.py --rows {','.join(_OTHERS)} --seconds 0.7 --pairs 5 --earlier 3b8fa8f1 "
+    "side_by_side": f"side_by_side.py --rows {','.join(_OTHERS)} --seconds 0.7 --pairs 5 --earlier 3fd13b8c "
     "--no-context",
     "one_caller": f"side_by_side.py --rows {','.join(_ALONE)} --seconds 5 --pairs 6 --no-context",
     "neighbour": "neighbour.py",

@@ -46,6 +46,7 @@ COMMITS: Final = {
     "0.7": "1c5117a6",
     "0.8": "8195ae91",
     "0.9": "3b8fa8f1",
+    "0.10": "3fd13b8c",
 }
 COMPARED: Final = "stores compared with a real older release"
 _PROGRAM: Final = Path(__file__).with_name("old_release_program.py")

@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from coord import __version__
 from coord.config import OPTIONS, ServeConfig, load
+from coord.protocol.release import known_by
 from docs.make import PAGES as MADE
 
 ROOT = Path(__file__).parents[2]
@@ -56,19 +56,18 @@ NOT_PROSE = re.compile(
     r"^```.*?^```|^    [^\n]*|`[^`\n]*`|<!-- figures.*?end of figures -->|^#+ coord upgrade.*?(?=^#+ coord )",
     re.MULTILINE | re.DOTALL,
 )
-NUMBER = re.compile(r"(?<![\w.])0\.([1-9]\d?)(?:\.0)?(?!\.?\d|\s(?:[mµ]?s|[KMG]iB|%|TTL|to [\d.]+ s)(?!\w))")
+NUMBER = re.compile(r"(?<![\w.])(?:0\.[1-9]\d?|1\.\d)(?:\.0)?(?!\.?\d|\s(?:[mµ]?s|[KMG]iB|%|TTL|to [\d.]+ s)(?!\w))")
 """Matches 0.4 and 0.4.0, unless a unit follows. A number such as 0.8.7 is the version of another project."""
 
 
 def named_releases(text: str) -> list[str]:
     """Return the releases that a text names. Today's counts too, because "since" it speaks of those before."""
-    newest = int(__version__.split(".")[1])
-    return [found[0] for found in NUMBER.finditer(NOT_PROSE.sub("", text)) if int(found[1]) <= newest]
+    return [found[0] for found in NUMBER.finditer(NOT_PROSE.sub("", text)) if known_by(found[0])]
 
 
 def test_a_release_is_told_from_a_measure() -> None:
     assert named_releases("Workers of 0.4, 0.5's clients, and coord 0.3.0.") == ["0.4", "0.5", "0.3.0"]
-    assert named_releases("From 0.9 to 0.10, or 0.10.0.") == ["0.9", "0.10", "0.10.0"]
+    assert named_releases("From 0.9 to 0.10, or 0.10.0 and 1.0.") == ["0.9", "0.10", "0.10.0", "1.0"]
     assert not named_releases("0.5 s, 0.3 to 1 s, 0.3 GiB, 0.25, 0.8.7, 10.0.0.1, `--cpus 0.2`")
 
 

@@ -32,6 +32,8 @@ EIGHTH: Final = "8195ae918b491938ea483259064b1d612ac6ae16"
 """Release 0.8.0."""
 NINTH: Final = "3b8fa8f130c1af285f58a05dfaae6552e2f4dafe"
 """Release 0.9.0."""
+TENTH: Final = "3fd13b8c5ff0e9ffb1c4e47664be0dc7487b940c"
+"""Release 0.10.0."""
 EARLIER: Final = {
     "0.1": FIRST,
     "0.2": SECOND,
@@ -42,6 +44,7 @@ EARLIER: Final = {
     "0.7": SEVENTH,
     "0.8": EIGHTH,
     "0.9": NINTH,
+    "0.10": TENTH,
 }
 EACH_EARLIER: Final = [
     pytest.param(name, marks=[] if name == list(EARLIER)[-1] else pytest.mark.nightly) for name in EARLIER

@@ -41,7 +41,7 @@ from .certificates import Files
 from .cluster import NodeProcess
 from .conftest import MakeCluster
 from .processes import ProcessCluster
-from .releases import NINTH, TODAY, unpack
+from .releases import TENTH, TODAY, unpack
 
 pytestmark = pytest.mark.slow
 
@@ -122,7 +122,7 @@ def test_members_that_prefer_tls_probe_a_member_of_the_last_release_without_it(
 ) -> None:
     """A member probes the others after each start."""
     cluster = make_cluster()
-    earlier = unpack(NINTH, tmp_path / "earlier")
+    earlier = unpack(TENTH, tmp_path / "earlier")
     for node in cluster.nodes.values():
         earlier.put_on(node)
     cluster.start()

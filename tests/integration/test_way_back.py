@@ -19,7 +19,21 @@ from coord.tools.setup.layout import Layout, render_settings
 from tests.docs.hosts import ROOT
 from tests.docs.test_runbooks import Page
 
-from .releases import EACH_EARLIER, EARLIER, EIGHTH, FIFTH, FOURTH, NINTH, SEVENTH, SIXTH, THIRD, TODAY, Release, unpack
+from .releases import (
+    EACH_EARLIER,
+    EARLIER,
+    EIGHTH,
+    FIFTH,
+    FOURTH,
+    NINTH,
+    SEVENTH,
+    SIXTH,
+    TENTH,
+    THIRD,
+    TODAY,
+    Release,
+    unpack,
+)
 from .test_init_and_join import WAIT_S, Host, hosts  # noqa: F401
 from .test_leave import application, form, leave, secrets_of
 from .test_registered_keys import certificate, put
@@ -88,16 +102,17 @@ def test_the_page_names_the_first_release_of_each_setting(tmp_path: Path) -> Non
         return set(subprocess.check_output([*release.wrapper, sys.executable, "-c", program], text=True).split())
 
     releases = [*(unpack(commit, tmp_path / commit) for commit in EARLIER.values()), TODAY]
-    added = {f"0.{minor}": new - old for minor, (old, new) in enumerate(pairwise(map(settings, releases)), 2)}
+    names = [*EARLIER, THIS_RELEASE][1:]
+    added = {name: new - old for name, (old, new) in zip(names, pairwise(map(settings, releases)), strict=True)}
     page = (ROOT / "docs/reference/upgrades.md").read_text("utf-8")
-    rows = re.findall(r"^\| (0\.\d+) \| `(.*)` \|$", page, re.MULTILINE)
+    rows = re.findall(r"^\| (\d+\.\d+) \| `(.*)` \|$", page, re.MULTILINE)
     assert {release: set(names.split("`, `")) for release, names in rows} == {
         release: names for release, names in added.items() if names
     }
 
 
 @pytest.mark.nightly
-def test_back_to_the_last_seven_releases_and_up_again(hosts: list[Host], tmp_path: Path) -> None:  # noqa: F811
+def test_back_to_the_last_eight_releases_and_up_again(hosts: list[Host], tmp_path: Path) -> None:  # noqa: F811
     cluster = hosts[:3]
     first = hosts[0]
     login = "--user=root:secret"
@@ -105,6 +120,7 @@ def test_back_to_the_last_seven_releases_and_up_again(hosts: list[Host], tmp_pat
     third = unpack(THIRD, tmp_path / "0.3")
     form(*cluster)
     with application(first):
+        install(cluster, unpack(TENTH, tmp_path / "0.10"), "0.10")
         assert first.run("upgrade", "lower", "--to=0.9") == 0
         install(cluster, unpack(NINTH, tmp_path / "0.9"), "0.9")
         install(cluster, unpack(EIGHTH, tmp_path / "0.8"), "0.8")

@@ -9,9 +9,9 @@ from coord.protocol.features import NEWEST, OLDEST, RELEASES, Feature
 from tests.protocol.features import FEATURES
 from tests.protocol.formats import changed, fingerprints, written_down
 
-RELEASED = FEATURES[: [feature.name for feature in FEATURES].index("backup-reports") + 1]
-"""The features of release 0.9."""
-RELEASED_SHA256 = "f9bdd2b3d985d0fc4f1301ad871303f2904b464b1f4837938201b90fb747f9c5"
+RELEASED = FEATURES[: [feature.name for feature in FEATURES].index("facts-of-incidents") + 1]
+"""The features of release 0.10."""
+RELEASED_SHA256 = "97c38056bf313ca9e4dfd042f741ee46abad39f21d15009d392186e9c424fead"
 
 
 def test_every_change_of_a_format_is_a_feature_with_the_cluster_version_that_it_needs() -> None:

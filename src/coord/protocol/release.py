@@ -14,6 +14,7 @@ from coord._version import __version__
 from coord.protocol.features import NEWEST, RELEASES
 from coord.protocol.fields import TEXT, UINT, Field, read_fields
 
+_LAST_BEFORE_1_0: Final = 0, 10
 _FIELDS: Final = (Field("name", TEXT), Field("newest cluster version", UINT), Field("seconds", UINT))
 
 
@@ -48,9 +49,9 @@ def numbers_of(name: str) -> tuple[int, ...]:
 
 
 def known_by(name: str) -> int:
-    """Return the newest cluster version that a release knows, or 0 if the release is newer than this one."""
+    """Return the newest cluster version that a release knows, or 0 if it is newer than this one or never existed."""
     numbers = numbers_of(name)[:2]
-    if numbers > numbers_of(__version__)[:2]:
+    if numbers > numbers_of(__version__)[:2] or _LAST_BEFORE_1_0 < numbers < (1,):
         return 0
     return max((version for version, first in RELEASES.items() if numbers_of(first) <= numbers), default=0)
 

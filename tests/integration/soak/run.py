@@ -29,7 +29,7 @@ from simulators.explain.judge import judge
 from simulators.explain.record import SUFFIX
 from tests.integration.fault_injector import DISK_COPY, Fault, FaultInjector, shut_down_gracefully
 from tests.integration.recorded import run_of
-from tests.integration.releases import EIGHTH, FIFTH, FOURTH, NINTH, SECOND, SEVENTH, SIXTH, THIRD, unpack
+from tests.integration.releases import EIGHTH, FIFTH, FOURTH, NINTH, SECOND, SEVENTH, SIXTH, TENTH, THIRD, unpack
 from tests.integration.secured import SecuredCluster
 
 from .apis import APIS, PASSWORD
@@ -296,7 +296,9 @@ class Soak:
 
 def soak(directory: Path, seed: int, minutes: float) -> None:
     """Run for at least so many minutes. Raises `AssertionError`."""
-    before = unpack((FOURTH, THIRD, SECOND, FIFTH, SIXTH, SEVENTH, EIGHTH, NINTH)[seed % 8], directory / "before")
+    before = unpack(
+        (FOURTH, THIRD, SECOND, FIFTH, SIXTH, SEVENTH, EIGHTH, NINTH, TENTH)[seed % 9], directory / "before"
+    )
     cluster = SoakCluster(directory, has_proxies=True)
     try:
         for node in cluster.nodes.values():

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 
 from coord.tools.certs.cluster_ca import new_ca
-from tests.integration.releases import EIGHTH, NINTH
+from tests.integration.releases import NINTH, TENTH
 from tests.kubernetes import guest as machine
 from tests.kubernetes import images, manual, pods, release
 from tests.kubernetes.release import KUBECTL
@@ -15,11 +15,11 @@ from . import templates
 
 
 def former_chart() -> None:
-    _upgrade_from(NINTH)
+    _upgrade_from(TENTH)
 
 
 def older_chart() -> None:
-    _upgrade_from(EIGHTH)
+    _upgrade_from(NINTH)
 
 
 def _upgrade_from(commit: str) -> None:

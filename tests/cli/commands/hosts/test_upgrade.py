@@ -322,7 +322,15 @@ def test_check_says_which_members_are_down_and_that_there_is_no_leader(fake: Fak
     assert (alone[0], "cluster, has no leader, " in alone[1]) == (1, True)
 
 
-@pytest.mark.parametrize("release", ["0.99", "1", "0.0", "new", "-1", "2.0"])
+@pytest.mark.parametrize("release", ["0.10", "1.0"])
+def test_the_last_two_releases_are_accepted_as_goals(fake: FakeCluster, release: str) -> None:
+    for node in fake.nodes.values():
+        node.release = f"{release}.0"
+        node.versions = [7, 7, 7, -1]
+    assert [fake.coord(f"{command} --to={release}")[0] for command in ("check", "status", "lower")] == [0, 0, 0]
+
+
+@pytest.mark.parametrize("release", ["0.11", "0.99", "1", "1.1", "0.0", "new", "-1", "2.0"])
 def test_a_release_that_is_not_known_gets_one_sentence(fake: FakeCluster, release: str) -> None:
     for command in ("check", "status", "lower"):
         status, said, stderr = fake.coord(f"{command} --to={release}")
