@@ -10,16 +10,24 @@ import sys
 from collections.abc import Sequence
 from typing import Final
 
-import click
+from coord.helpers.libraries import installation_advice
 
-from coord.cli.command import COMPLETE_VARIABLE, Group
-from coord.cli.passwords import without_passwords
-from coord.cli.stdio import discard, prepare_stdio, show_message
-from coord.helpers.printable import Lines, printable
-from coord.helpers.redaction import redact
-from coord.helpers.windows import IS_WINDOWS, ONLY_THE_CLIENT
-from coord.runtime.running_threads import await_all_threads
-from coord.tools.errors import EXIT_ARGUMENTS, SHOWN_MAX, CommandError
+try:
+    import click
+
+    from coord.cli.command import COMPLETE_VARIABLE, Group
+    from coord.cli.passwords import without_passwords
+    from coord.cli.stdio import discard, prepare_stdio, show_message
+    from coord.helpers.printable import Lines, printable
+    from coord.helpers.redaction import redact
+    from coord.helpers.windows import IS_WINDOWS, ONLY_THE_CLIENT
+    from coord.runtime.running_threads import await_all_threads
+    from coord.tools.errors import EXIT_ARGUMENTS, SHOWN_MAX, CommandError
+except ImportError as missing:
+    # The script `coord` imports this module before it calls `main`, so `main` cannot report this failure.
+    if advice := installation_advice(missing):
+        sys.exit(f"Error: {advice}")
+    raise
 
 _OUT_OF_MEMORY: Final = -1
 _START_OBJECTS: Final = 100_000
@@ -30,6 +38,7 @@ TASKS: Final = {
         "get": ("coord.cli.commands.keys.get:get", "Get a key or a range of keys."),
         "put": ("coord.cli.commands.keys.put:put", "Put a key."),
         "del": ("coord.cli.commands.keys.delete:delete", "Delete a key or a range of keys."),
+        "increment": ("coord.cli.commands.keys.increment:increment", "Add to a counter, and print its new value."),
         "watch": ("coord.cli.commands.keys.watch:watch", "Print changes of keys as they happen."),
         "txn": ("coord.cli.commands.keys.txn:txn", "Run a transaction: compare, then put, get and delete."),
         "lease": ("coord.cli.commands.keys.lease:lease", "Grant, renew, list and revoke leases."),
@@ -156,6 +165,7 @@ root = Group(
         ("quota",),  # listed apart so that `q` still means `quota`, as in 0.5, and not `queue`
         ("ca", "leave", "profile", "queue", "queues", "renumber"),
         ("apply", "kubernetes"),
+        ("increment",),
     ],
     epilog="""
 Try it:
@@ -186,6 +196,10 @@ def main(arguments: Sequence[str] | None = None) -> int:
         sys.stdout.flush()
     except CommandError as failure:
         return _report(failure, arguments)
+    except (ImportError, BaseExceptionGroup) as error:
+        if advice := installation_advice(error):
+            return _report(CommandError(advice))
+        raise
     except MemoryError:
         # Report the error only after this `except` block. Until the block ends, the exception's traceback keeps alive
         # the objects that filled the memory.

@@ -23,6 +23,7 @@ ELSEWHERE: Final[Mapping[tuple[str, ...], tuple[str, ...]]] = {
     ("ls", "list", "keys"): ("get --prefix --keys-only PREFIX", "du"),
     ("set", "write", "create"): ("put",),
     ("cat", "read"): ("get",),
+    ("counter", "decrement"): ("increment",),
     ("start",): ("serve", "dev"),
     ("restart",): (Advice("To restart a node, run 'systemctl restart coord' on its host."),),
     ("stop",): (Advice("To stop a node, run 'systemctl stop coord' on its host."),),
