@@ -72,11 +72,19 @@ def test_each_library_has_a_section() -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("library", SECTIONS)
 def test_both_programs_print_the_same(library: str, endpoint: str, access: Access) -> None:
-    before, after = (match["code"] for match in BLOCK.finditer(SECTIONS[library]))
+    before, after, *_ = (match["code"] for match in BLOCK.finditer(SECTIONS[library]))
     expected = printed_before(library, before, endpoint)
     assert expected
     ended = run([sys.executable, "-c", after], access)
     assert (ended.returncode, ended.stderr, ended.stdout) == (0, "", expected)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("library", "printed"), [("kazoo", "['db', 'port']\n"), ("redis-py", "working\n")])
+def test_a_recipe_runs_unchanged(library: str, printed: str, access: Access) -> None:
+    _, _, recipe = (match["code"] for match in BLOCK.finditer(SECTIONS[library]))
+    ended = run([sys.executable, "-c", recipe], access)
+    assert (ended.returncode, ended.stderr, ended.stdout) == (0, "", printed)
 
 
 @pytest.mark.slow
