@@ -10,7 +10,7 @@ import click
 from attrs import fields
 
 import coord
-from coord import errors, op, testing
+from coord import api_types, errors, op, testing
 from coord.cli.global_flags import GLOBAL_FLAGS
 from coord.cli.main import root
 from coord.config import OPTIONS
@@ -64,7 +64,9 @@ def spelled(name, value):
 
 def offered_in_python():
     """Return the exported names of each public module, and the methods of each public class at its own path."""
-    exported = {module: {name: getattr(module, name) for name in module.__all__} for module in (coord, testing)}
+    exported = {
+        module: {name: getattr(module, name) for name in module.__all__} for module in (coord, api_types, testing)
+    }
     for module in (errors, op):
         exported[module] = {
             name: one for name, one in vars(module).items() if getattr(one, "__module__", "") == module.__name__

@@ -23,7 +23,7 @@ ROOT = Path(__file__).parent.parent
 SOURCE = ROOT / "src" / "coord"
 
 LAYERS = (
-    {"cli", "testing"},
+    {"cli", "testing", "api_types"},
     {"tools"},
     {"server"},
     {"etcd"},
@@ -341,7 +341,8 @@ def test_the_client_and_its_commands_import_nothing_of_the_server() -> None:
     wrong = []
     for module in MODULES:
         allowed = {
-            "": OF_CLIENTS | {"client"},
+            "": OF_CLIENTS | {"client", "api_types"},
+            "api_types": OF_CLIENTS | {"client"},
             "client": OF_CLIENTS | {"client"},
             "cli": OF_CLIENTS | {"client", "cli", "tools"},
             "tools": OF_CLIENTS | {"client", "tools"},

@@ -28,7 +28,7 @@ INTERNAL: Final = frozenset(
     | {"mark_released", "mark_held", "end", "has_failed", "leave", "loss_error", "to_wire", "was_closed", "watch_key"}
 )
 """Methods that coord's own modules call on each other's objects."""
-OPAQUE: Final = frozenset({"Compare", "Operation", "Pages"})
+OPAQUE: Final = frozenset({"Compare", "Op", "Operation", "Pages"})
 """Types whose fields say nothing to users."""
 _NAME: Final = re.compile(r"\b(?:\w+\.)?[A-Z]\w+")
 _MODULE: Final = re.compile(r"\b([a-z_]+)\.(?=[A-Z])")

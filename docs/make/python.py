@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from typing import Any, Final
 
 import coord
-from coord import errors, testing
+from coord import api_types, errors, testing
 
 from .api import alias_text, declaration, fields, is_alias, members, named_types, text_of, type_text
 from .markdown import contents, fence, table
@@ -41,10 +41,13 @@ OPENING: Final = """# Python API
 *This page is made from the signatures and docstrings in `src/coord/` by `make docs`.*
 
 This page lists everything; [client.md](../client.md) explains the client by examples.
+[Every release 1.x keeps](../guarantees.md#what-1x-keeps) the names on this page. Import them from `coord`, unless their
+section names another module.
 
 `coord.connect` opens the async client, for Trio and asyncio; `coord.connect_sync` opens the blocking one. They share
 nearly all methods, and each is shown once, as the async client has it. With the blocking client leave out `async` and
 `await`. Its classes are called `Blocking…`: `BlockingLock` is its `Lock`. Where the two differ, the page says so.
+`BlockingWatch` is in [`coord.api_types`](#types-for-annotations).
 """
 
 INTRODUCTIONS: Final = {
@@ -65,6 +68,21 @@ with coord.connect_sync() as client:
 The functions from `version` to `lease_of` name what to compare, with `==`, `!=`, `<` or `>`.
 The functions of `coord.op` create the operations."""
 }
+
+BASES: Final = {
+    "Ownership": "It is the base class of `Lock` and `Leadership`, and the bound of the parameter of `LockContext`.",
+    "BlockingOwnership": (
+        "It is the base class of `BlockingLock` and `BlockingLeadership`, and the bound of the parameter of "
+        "`AcquirableLock`."
+    ),
+}
+"""Classes whose members are already shown with their subclasses."""
+
+API_TYPES: Final = """## Types for annotations
+
+`coord.api_types` has the types that calls take and return, where `coord` does not have them:
+`from coord.api_types import BlockingWatch, TxnResponse`. Those are [`BlockingWatch`](#watch) and all types of this
+section. Use them in annotations and with `isinstance`. The constructors of results are not part of the API."""
 
 ERRORS: Final = """## Errors
 
@@ -108,6 +126,8 @@ def _as_comment(text: str) -> str:
 def _class(name: str, kind: type, blocking: type | None = None) -> str:
     """Return a class with all that is public in it, and with what differs in its blocking twin."""
     parts = [f"### {name}", text_of(kind)]
+    if name in BASES:
+        return "\n\n".join([*parts, BASES[name]])
     if blocking:
         parts.append(f"*`{blocking.__name__}`:* {_differences(text_of(kind), text_of(blocking)) or 'the same.'}")
     if declared := [_as_comment(text) + code for code, text in fields(kind)]:
@@ -166,12 +186,14 @@ def page() -> str:
         parts += [f"## {title}", *([INTRODUCTIONS[title]] if title in INTRODUCTIONS else [])]
         parts += [_entry(name, coord, types) for name in names]
     shown = {name for names in SECTIONS.values() for name in (*names, *(f"Blocking{name}" for name in names))}
-    others = {name: types[name] for name in sorted(types.keys() - shown)}
+    parts += ["## Other types", *(_class(name, public[name]) for name in sorted(public.keys() - shown))]
+    others = {name: getattr(api_types, name) for name in sorted(set(api_types.__all__) - shown)}
     aliases = [(f"`{name}`", f"`{alias_text(one)}`") for name, one in others.items() if is_alias(one)]
-    parts += ["## Other types", table(("type", "is"), aliases)]
+    parts += [API_TYPES, table(("type", "is"), aliases)]
     parts += [_class(name, one) for name, one in others.items() if not is_alias(one)]
     parts += [
         ERRORS,
+        f"`coord` has these too: {', '.join(f'`{name}`' for name in vars(coord)['__all__'] if name in vars(errors))}.",
         "\n".join(_errors(errors.CoordError)),
         *(_class(name, getattr(errors, name)) for name in ("Code", "Kind", "ConnectionCause")),
         TESTING,

@@ -15,6 +15,7 @@ from coord._version import __version__ as __version__
 from coord.moved import Finder
 
 if TYPE_CHECKING:
+    from coord import api_types as api_types
     from coord import errors as errors
     from coord.client import op as op
     from coord.client.client import Client as Client
@@ -94,7 +95,7 @@ if TYPE_CHECKING:
 
 sys.meta_path.append(Finder())
 
-_MODULES = {"errors": "coord.errors", "op": "coord.client.op"}
+_MODULES = {"api_types": "coord.api_types", "errors": "coord.errors", "op": "coord.client.op"}
 _NAMES = {
     "coord.client.client": "Client connect",
     "coord.client.layout.queue_counts": "QueueCounts",

@@ -32,7 +32,7 @@ KNOWN = """
 from typing import assert_type
 
 import coord
-from coord.client.responses import Batch
+from coord.api_types import Batch
 
 
 async def known() -> None:
@@ -64,6 +64,37 @@ def refused(error: coord.errors.PutsFailed) -> None:
 """
 """mypy reports each `ignore` that ignores nothing. That is how the last function shows that wrong names are found."""
 
+ANNOTATED = """
+from typing import assert_type
+
+import coord
+from coord import api_types
+from coord.api_types import AcquirableLock, Batch, BlockingWatch, LeaseGrantResponse, Member, TxnResponse
+
+
+def blocking(client: coord.BlockingClient, key: api_types.Key) -> list[Member]:
+    absent: api_types.Compare = coord.version(key) == 0
+    put: api_types.Operation = coord.op.put(key, b"")
+    assert_type(client.txn(when=[absent], then=[put]), TxnResponse)
+    assert_type(client.lease_grant(10), LeaseGrantResponse)
+    assert_type(client.lock("a"), AcquirableLock[coord.BlockingLock])
+    with client.watch(key) as watch:
+        assert_type(watch, BlockingWatch)
+        assert_type(watch.next(), Batch)
+    members: coord.api_types.MemberListResponse = client.member_list()
+    return list(members.members)
+
+
+async def not_blocking(client: coord.Client) -> list[Member]:
+    assert_type(await client.txn(), TxnResponse)
+    assert_type(await client.lease_grant(10), LeaseGrantResponse)
+    assert_type(client.lock("a"), api_types.LockContext[coord.Lock])
+    async with client.watch("k") as watch:
+        assert_type(await anext(watch), Batch)
+    return list((await client.member_list()).members)
+"""
+"""A program that imports only public names. Like the examples, it is checked in a directory outside the checkout."""
+
 
 def module(where: str, code: str) -> str:
     """Return an example's file name: the one in its first line, which other examples may import, or a new one."""
@@ -77,7 +108,7 @@ def module(where: str, code: str) -> str:
 def directory(tmp_path_factory: pytest.TempPathFactory) -> Path:
     directory = tmp_path_factory.mktemp("examples")
     programs = {module(where, code): code for where, code in examples("python", *PAGES)}
-    programs["known.py"] = KNOWN
+    programs |= {"known.py": KNOWN, "annotated.py": ANNOTATED}
     for name, code in programs.items():
         (directory / name).write_text(code, encoding="utf-8")
     # The programs of other libraries, which the page about moving shows, cannot be checked strictly.

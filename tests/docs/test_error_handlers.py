@@ -1,0 +1,29 @@
+"""The error handlers in docs/client.md tell a write that may have been applied from one that was not."""
+
+import pytest
+
+import coord
+from coord import errors
+from tests.docs.test_examples import examples
+
+(PROGRAM,) = (code for _, code in examples("python", "docs/client.md") if "except AnswerGone" in code)
+
+
+@pytest.mark.parametrize(
+    ("error", "parent", "said"),
+    [
+        (errors.OutcomeUnknown, errors.Unavailable, "may have been applied"),
+        (errors.ClosedBeforeAnswer, errors.Unavailable, "may have been applied"),
+        (errors.AnswerGone, errors.OutOfRange, "applied, but the answer is gone"),
+        (errors.Unavailable, errors.ApiError, "not applied"),
+        (errors.OutOfRange, errors.ApiError, "not applied"),
+    ],
+)
+def test_each_error_reaches_its_own_handler(error, parent, said, monkeypatch, capsys):
+    def fail(*_, **__):
+        raise error("refused")
+
+    monkeypatch.setattr(coord.BlockingClient, "txn", fail)
+    exec(PROGRAM, {})
+    assert capsys.readouterr().out == f"{said}\n"
+    assert issubclass(error, parent)
