@@ -12,7 +12,9 @@ import subprocess
 import sys
 import time
 from collections.abc import Iterator, Sequence
+from contextlib import ExitStack
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -455,3 +457,57 @@ def test_a_command_does_not_silently_replace_a_forgotten_argument(node: NodeProc
         running.line()
         running.process.terminate()
         assert "is treated as an argument" in running.ended()[1]
+
+
+@pytest.mark.parametrize(
+    ("held", "admitted"),
+    [
+        ([("lock",)], []),
+        ([("write_lock",)], []),
+        ([("read_lock",), ("read_lock",)], ["--shared"]),
+        ([("semaphore", 2)], ["--permits=2", "--permits=3"]),
+        ([("semaphore", 2), ("semaphore", 2)], ["--permits=3"]),
+    ],
+)
+def test_readers_and_permits_are_those_of_python(
+    node: NodeProcess, client: BlockingClient, held: list[tuple[Any, ...]], admitted: list[str]
+) -> None:
+    client.set_cluster_version()
+    kinds = ["--shared=false", "--shared", "--permits=1", "--permits=2", "--permits=3"]
+    with ExitStack() as stack:
+        for method, *permits in held:
+            session = stack.enter_context(client.session(60))
+            stack.enter_context(getattr(session, method)("kinds", *permits))
+        ended = {}
+        for kind in kinds:
+            words = ["lock", "kinds", kind, "--wait=0", "-E75", "--command-timeout=60s", "--", "true"]
+            if kind in admitted:
+                with Running(node, *words[1:]) as running:
+                    ended[kind] = running.ended()[0]
+            else:  # No command starts, so this needs no process of its own.
+                ended[kind] = run_here(words, clean_environ(COORD_ENDPOINTS=node.endpoint))[0]
+    assert ended == {kind: 0 if kind in admitted else 75 for kind in kinds}
+
+
+@pytest.mark.parametrize("kind", ["--shared", "--permits=2"])
+def test_one_of_several_holders_waits_and_is_guarded_as_a_single_one_is(
+    node: NodeProcess, client: BlockingClient, kind: str
+) -> None:
+    script = f'echo "$COORD_LOCK_KEY $COORD_LOCK_REV"; {POLITE}'
+    client.set_cluster_version()
+    with ExitStack() as writing:
+        writer = writing.enter_context(client.lock("several"))
+        with Running(node, "several", kind, "--ttl=60", "--wait=60s", *command(script)) as running:
+            until(lambda: len(contenders(client, "several")) == 2, WAIT_S, "the command's key")
+            writing.close()
+            key, token = running.line().split()
+            process = running.begun()
+            assert client.get(key).create_revision == int(token) > writer.fence
+            with pytest.raises(coord.errors.LockTaken), client.write_lock("several", wait=0):
+                pass
+            client.delete(key)
+            assert running.line() == "ended"
+            status, said = running.ended()
+            assert status == 3
+            assert said.endswith("'several' is lost: its key was deleted\n")
+            assert not is_there(process)

@@ -132,6 +132,9 @@ class Flag:
 
     `read` converts the flag's text to its value, and raises `ValueError` if it cannot. `metavar` is the placeholder for
     the value in the help, and is empty for a flag that takes no value.
+
+    `words_before_max` is how many positional arguments may precede the flag. Any further ones are a command to run, and
+    a flag among them may be meant for that command, as in `coord lock a git clone --shared repo`.
     """
 
     name: str
@@ -140,6 +143,7 @@ class Flag:
     read: Callable[[str], Any] = bool_value
     metavar: str = ""
     short: str = ""
+    words_before_max: int | None = None
 
     @property
     def is_bool(self) -> bool:
@@ -276,7 +280,7 @@ class _Parser:
                 words += reversed(self._left)
                 self._left.clear()
             elif word.startswith("--"):
-                self._parse_long(word)
+                self._parse_long(word, len(words))
             elif word.startswith("-") and word != "-":
                 self._parse_short(word)
             elif stop_at_word:
@@ -289,13 +293,19 @@ class _Parser:
             tuple(words), self._given, defaults, after_dashes, tuple(reversed(self._left)), tuple(self._ignored)
         )
 
-    def _parse_long(self, word: str) -> None:
+    def _parse_long(self, word: str, words_before: int) -> None:
         name, equals, value = word[2:].partition("=")
         if not name or name.startswith("-"):
             raise CommandError(f"bad flag syntax: {word}")
         flag = self._long.get(name)
         if flag is None:
             raise CommandError(f"unknown flag: {_without_value(f'--{name}')}", hint=_ABSENT.get(name, ""))
+        if flag.words_before_max is not None and words_before > flag.words_before_max:
+            raise CommandError(
+                f"unknown flag: --{name}",
+                hint=f"if --{name} is meant for the command to run, put '--' before that command; if it is meant for "
+                f"coord, move --{name} before that command",
+            )
         if equals:
             self._set(flag, value)
         elif flag.is_bool:

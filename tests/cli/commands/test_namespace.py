@@ -121,6 +121,14 @@ def test_commands_show_the_names_of_the_team_and_no_others(host, shop):
 
 
 @pytest.mark.slow
+def test_a_team_counts_in_its_namespace(host, shop):
+    assert [shop("increment", "visits", "--ttl=1h"), shop("increment", "visits")] == ["1\n", "2\n"]
+    with host.client() as root:
+        assert root.get("shop/visits").value == b"2"
+    shop("del", "visits")
+
+
+@pytest.mark.slow
 def test_export_import_and_revert_keep_within_the_namespace(host, shop, tmp_path):
     with host.client() as root:
         revision = root.put("shop/cfg/a", b"1")

@@ -13,8 +13,8 @@ from coord.tools.errors import bad_arguments
 
 
 def _increment(line: Parsed, settings: Settings) -> None:
-    if not line.words:
-        raise bad_arguments("increment needs a key", "coord increment <key> [--by N] [--ttl SECONDS]")
+    if not line.words or not line.words[0]:
+        raise bad_arguments("increment needs a key that is not empty", "coord increment <key> [--by N] [--ttl SECONDS]")
     refuse_extra_arguments(line, 1, "give one key, and the amount with --by, such as --by=5 or --by=-5")
     ttl_s = ttl_of(line) if "ttl" in line.given else None
     # S18: if the answer is lost, the client sends the write again and gets the stored answer. A script could not

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import os
+from collections.abc import Callable
+from contextlib import AbstractContextManager
 from typing import Final
 
 from coord.cli.command import Command
@@ -14,6 +16,7 @@ from coord.cli.signals import TTL, Interrupted, interrupted_waiting, interruptib
 from coord.cli.stdio import report_ignored, show
 from coord.cli.waiting import holding
 from coord.client.recipes.locks.lock.sync import BlockingLock
+from coord.client.recipes.session.sync import BlockingSession
 from coord.client.sync.client import BlockingClient
 from coord.errors import LockTaken
 from coord.tools.errors import CommandError, bad_arguments
@@ -26,7 +29,7 @@ def _lock(line: Parsed, settings: Settings) -> None:
     if not line.words:
         raise bad_arguments(_BAD_NUMBER, "coord lock <name> [-- command [arguments]]")
     name, *command = line.words
-    key = os.fsencode(name)
+    recipe = _recipe(line, os.fsencode(name))
     ttl_s = ttl_of(line)
     wait_s = line.seconds("wait") if "wait" in line.given else None
     conflict_status = _conflict_status(line)
@@ -36,7 +39,7 @@ def _lock(line: Parsed, settings: Settings) -> None:
     with interruptible(), settings.client(exactly_once=True, is_lasting=True) as client:
         is_held = False
         try:
-            with holding(client, ttl_s, lambda one, left_s: one.lock(key, wait=left_s), wait_s) as (session, lock):
+            with holding(client, ttl_s, recipe, wait_s) as (session, lock):
                 is_held = True
                 if command:
                     # By default, stdin is passed on only if it is a terminal. So, as with etcdctl, the child cannot
@@ -54,6 +57,24 @@ def _lock(line: Parsed, settings: Settings) -> None:
             # a held lock.
             if command or not is_held:
                 raise interrupted_waiting() from None
+
+
+def _recipe(
+    line: Parsed, name: bytes
+) -> Callable[[BlockingSession, float | None], AbstractContextManager[BlockingLock]]:
+    """Return the function that takes the kind of lock that the flags ask for."""
+    if "permits" not in line.given:
+        if line.on("shared"):
+            return lambda session, wait_s: session.read_lock(name, wait=wait_s)
+        return lambda session, wait_s: session.lock(name, wait=wait_s)
+    if line.on("shared"):
+        raise bad_arguments(
+            "--shared and --permits cannot be combined",
+            "use --shared for any number of readers, or --permits for a limited number of holders",
+        )
+    if (permits := line.number("permits")) < 1:
+        raise bad_arguments(f"invalid number of permits: {permits}", "--permits must be at least 1")
+    return lambda session, wait_s: session.semaphore(name, permits, wait=wait_s)
 
 
 def _conflict_status(line: Parsed) -> int | None:
@@ -85,6 +106,9 @@ lock = Command(
     token, so that a resource can reject writes with an older one. The exit status is that of the command, or 128 + n if
     signal n ended it. The command shares the terminal of 'coord lock', which forwards signals to it.
 
+    With --shared or --permits, several commands hold the lock at once, and their tokens do not order their writes. Give
+    these flags before the command to run.
+
     When the lock is lost, the command and all its descendants get SIGTERM, and SIGKILL before the lease expires. On
     macOS only its process group does. A guardian process does the same if 'coord lock' is killed, or stopped for longer
     than the TTL. When the command exits, processes that filter its output are allowed to finish. Other processes that
@@ -93,10 +117,21 @@ lock = Command(
     examples="""
     coord lock jobs/nightly -- ./nightly.sh      # one host at a time
     coord lock jobs/nightly --wait=0 -- date     # or not at all, if somebody has it
+    coord lock files --shared -- ./backup.sh     # beside other readers
+    coord lock builds --permits=2 -- make        # two hosts at a time
     coord lock deploy                            # until Ctrl-C
     """,
     flags=(
         TTL,
+        Flag("shared", "Take a read lock, which any number of readers can hold at once.", words_before_max=1),
+        Flag(
+            "permits",
+            "Take one of the N permits of a semaphore. All users of the name must give the same N.",
+            "",
+            int_value,
+            "N",
+            words_before_max=1,
+        ),
         Flag("stdin", "Pass standard input to the command, even if it is not a terminal."),
         Flag(
             "wait",
