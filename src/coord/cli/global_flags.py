@@ -262,7 +262,7 @@ class Settings:
                 **(self.lasting_access if is_lasting else self.access),
             )
             for_commands.prepare(client, self.refused_timeout_s)
-            with client:
+            with for_commands.opened(client):
                 yield client
 
     @contextmanager

@@ -21,11 +21,14 @@ from typing import Final
 
 from coord.client.sync.client import connect_sync
 from coord.errors import NotFound
+from coord.helpers.libraries import MissingLibraryError, installation_advice
 from coord.helpers.windows import refuse_windows
 from coord.runtime import real_time
 
 _URL: Final = "http://127.0.0.1:0"
 _POLL_S: Final = 0.01
+_EXIT_MISSING_LIBRARY: Final = 69
+"""The node exits with this status if it lacks a library. The last line of its log then says what to install."""
 START_WITHIN_S: Final = 120.0
 """How long to wait for the node to start. It usually takes about a second, but much longer on a busy machine."""
 
@@ -57,7 +60,10 @@ def _endpoint(process: subprocess.Popen[bytes], log: Path) -> str:
                 (url,) = json.loads(line)["client_urls"]
                 return str(url).removeprefix("http://")
         time.sleep(_POLL_S)
-    raise RuntimeError(f"the node for the tests did not start:\n{log.read_text(errors='replace')}")
+    logged = log.read_text(errors="replace")
+    if process.returncode == _EXIT_MISSING_LIBRARY:
+        raise MissingLibraryError(logged.splitlines()[-1])
+    raise RuntimeError(f"the node for the tests did not start:\n{logged}")
 
 
 def empty(endpoint: str) -> None:
@@ -83,4 +89,10 @@ def _main(data_dir: str) -> None:
 
 
 if __name__ == "__main__":
-    _main(*sys.argv[1:])
+    try:
+        _main(*sys.argv[1:])
+    except Exception as error:
+        if advice := installation_advice(error):
+            print(advice, file=sys.stderr)
+            sys.exit(_EXIT_MISSING_LIBRARY)
+        raise

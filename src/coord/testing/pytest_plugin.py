@@ -19,7 +19,9 @@ from __future__ import annotations
 import os
 import sys
 from collections.abc import AsyncIterator, Generator, Iterator
+from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
+from importlib import import_module
 from inspect import iscoroutinefunction, ismethod
 from typing import TYPE_CHECKING, Any, Final
 
@@ -37,6 +39,19 @@ _OF_OTHER_CLUSTERS: Final = ("ENDPOINTS", "PROFILE", "NAMESPACE", "USER", "PASSW
 
 def _variables() -> dict[str, str]:
     return {name: os.environ[name] for end in _OF_OTHER_CLUSTERS if (name := f"COORD_{end}") in os.environ}
+
+
+@contextmanager
+def _naming_missing_libraries() -> Iterator[None]:
+    """Fail the test with one line that says what to install, if coord cannot import a library inside this block."""
+    try:
+        yield
+    except Exception as error:
+        from coord.helpers.libraries import installation_advice
+
+        if advice := installation_advice(error):
+            raise pytest.fail.Exception(advice, pytrace=False) from None
+        raise
 
 
 class _DevelopersCluster:
@@ -148,10 +163,12 @@ async def coord_cluster(request: pytest.FixtureRequest, coord_seed: int) -> Asyn
 @pytest.fixture(scope="session")
 def coord_node(request: pytest.FixtureRequest) -> Iterator[str]:
     """The endpoint of a real node, which all tests share. It starts with the first test that needs it."""
-    from coord.testing.local_node import local_node
-
     developer = request.config.stash[_DEVELOPER]
-    with local_node() as developer.node:
+    with ExitStack() as ends:
+        with _naming_missing_libraries():
+            from coord.testing.local_node import local_node
+
+            developer.node = ends.enter_context(local_node())
         developer.hide().redirect_to(developer.node)
         yield developer.node
         developer.end_redirect()  # before the node stops, or clients would wait for their sessions to expire
@@ -184,11 +201,13 @@ def pytest_collection_finish(session: pytest.Session) -> None:
     developer = session.config.stash[_DEVELOPER]
     developer.after_imports = _variables()
     if any({"coord_node", "coord_cluster"} & set(getattr(item, "fixturenames", ())) for item in session.items):
-        developer.watch_imports()
+        with suppress(ImportError):  # `pytest_runtest_setup` reports it, for only the tests that need coord
+            developer.watch_imports()
     if "coord.client.connection.endpoints" in sys.modules:
-        from coord.testing.isolation import endpoints_of_clients
+        with suppress(ImportError):
+            from coord.testing.isolation import endpoints_of_clients
 
-        developer.of_clients = endpoints_of_clients()
+            developer.of_clients = endpoints_of_clients()
 
 
 @pytest.hookimpl(wrapper=True)
@@ -200,10 +219,21 @@ def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, object, object
         if "coord_node" in fixtures and developer.node:
             developer.hide().redirect_to(developer.node)
         elif "coord_node" in fixtures or "coord_cluster" in fixtures:
-            developer.hide()
+            with suppress(ImportError):  # an error here would end the whole run, so `pytest_runtest_setup` reports it
+                developer.hide()
         return (yield)
     finally:
         developer.show()
+
+
+def pytest_runtest_setup(item: pytest.Item) -> None:
+    """Import what coord's fixtures need, so that a missing library fails the test before any fixture runs."""
+    fixtures = getattr(item, "fixturenames", ())
+    with _naming_missing_libraries():
+        if "coord_node" in fixtures or "coord_cluster" in fixtures:
+            import_module("coord.testing.isolation")
+        if "coord_cluster" in fixtures:
+            import_module("coord.testing.async_fixtures")
 
 
 # Other plugins also run async tests and fixtures, and in their auto modes they claim all of them. The following hooks
@@ -262,7 +292,8 @@ def _run(item: Any, test: Any) -> None:
     item.obj = test  # undo other plugins' wrappers, because pytest trims tracebacks to this function
     seed = item.funcargs["coord_seed"]
     item.add_report_section("call", "coord", f"replay with --coord-seed={seed} {item.nodeid}")
-    run_test(test, item._fixtureinfo.argnames, item.funcargs, seed, _settings(item).get("lasts_s", LASTS_S_MAX))
+    with _naming_missing_libraries():
+        run_test(test, item._fixtureinfo.argnames, item.funcargs, seed, _settings(item).get("lasts_s", LASTS_S_MAX))
 
 
 def _settings(node: pytest.Item) -> dict[str, Any]:

@@ -7,13 +7,15 @@ Public methods would have to be supported forever. These functions also keep kno
 from __future__ import annotations
 
 import math
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from typing import TYPE_CHECKING, TypeVar
 
 from coord.client.connection.endpoints import Endpoint
 from coord.client.requests import Request
 from coord.client.sync.client import BlockingClient
 from coord.errors import Unimplemented
+from coord.helpers.libraries import installation_advice
 
 if TYPE_CHECKING:
     from coord.client.admin.authors import Author
@@ -34,6 +36,26 @@ def prepare(client: BlockingClient, refused_timeout_s: float) -> None:
     """
     client._driver.refused_timeout = refused_timeout_s
     client._driver.is_command = True
+
+
+@contextmanager
+def opened(client: BlockingClient) -> Iterator[None]:
+    """Act as `with client:`, but if the client's thread has died of a missing library, raise that thread's error.
+
+    A command imports `websockets` only when a connection first needs it. If that fails, the command's calls and watches
+    learn only that the client is closed.
+    """
+    portal = None
+    try:
+        with client:
+            try:
+                yield
+            finally:
+                portal = client._driver._portal
+    except Exception:
+        if portal is not None and portal._failure is not None and installation_advice(portal._failure):
+            raise portal._failure from None
+        raise
 
 
 def has_missed_dial_timeout(client: BlockingClient) -> bool:

@@ -23,6 +23,6 @@ except ImportError:
     _release = 0
 if _release < _OLDEST:
     raise CommandError(
-        f"working with certificates needs the Python package cryptography, version {_OLDEST} or later",
-        hint=f"install it with: {sys.executable} -m pip install 'cryptography>={_OLDEST}'",
+        f"working with certificates needs the Python package cryptography, version {_OLDEST} or later; "
+        f"install it with: {sys.executable} -m pip install 'cryptography>={_OLDEST}'"
     )

@@ -305,7 +305,7 @@ def test_without_cryptography_the_error_says_how_to_install_it(monkeypatch: pyte
         status, _, stderr = coord(line)
         assert status == 1
         assert stderr == (
-            "Error: working with certificates needs the Python package cryptography, version 42 or later\n"
+            "Error: working with certificates needs the Python package cryptography, version 42 or later; "
             f"install it with: {sys.executable} -m pip install '{needed}'\n"
         )
 

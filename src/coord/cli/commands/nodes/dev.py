@@ -7,6 +7,7 @@ import signal
 import socket
 import sys
 from collections.abc import AsyncIterator, Sequence
+from importlib import import_module
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -91,7 +92,14 @@ def _check_ports(nodes: Sequence[DevNode]) -> None:
 async def _run(nodes: Sequence[DevNode], board: Board, screen: Screen, extra_flags: Sequence[str]) -> None:
     # Whoever passes flags to the nodes wants to see their effect, for example a warning about one of them.
     is_holding = screen.is_terminal and not extra_flags
-    cluster = DevCluster(nodes, board, screen.write_line, screen.refresh, screen.is_colored, extra_flags, is_holding)
+
+    def on_change() -> None:
+        screen.refresh()
+        if not cluster.is_ready.is_set() and any(node.process and node.process.returncode == 1 for node in nodes):
+            # If the node lacked a library, this import fails too, and ends the command with the advice what to install.
+            import_module("coord.server.main")
+
+    cluster = DevCluster(nodes, board, screen.write_line, on_change, screen.is_colored, extra_flags, is_holding)
     with trio.open_signal_receiver(signal.SIGINT, signal.SIGTERM, signal.SIGHUP) as signals:
         try:
             async with trio.open_nursery() as nursery:
