@@ -30,7 +30,7 @@ _RANGES_MAX: Final = 10
 """One entry names at most this many different ranges."""
 _SUBJECT_FIELDS: Final = ("prefix", "users", "of_role", "keys", "asked")
 _ACTOR_FIELDS: Final = frozenset({"client", "user", "peer"})
-_LOST_IN_REPLAY: Final = frozenset({"client", "peer", "ts", "seq", "term", "role"})
+_LOST_IN_REPLAY: Final = frozenset({"client", "peer", "ids_differ", "ts", "seq", "term", "role"})
 _MEMBER_ID: Final = re.compile(r"\b[0-9]{12,20}\b")
 """Matches a member id in decimal, which is how `client.order.*` lines log it. The report converts it to hexadecimal, as
 all commands show it."""

@@ -200,9 +200,9 @@ def _last_led_s(logs: Logs, expiry: Event, since_s: float) -> float:
     """Return the last time at which a leader may have served, before the one under which the lease expired."""
     earlier = [one for one in logs.named(*LEADER_KNOWN, until_s=since_s) if one.term < expiry.term]
     elected_s = earlier[-1].at_s if earlier else -inf
-    # A leader is not lost when it is elected, but when its followers last hear from it.
+    # A leader is not lost when it is elected, but when its last follower stops hearing from it.
     losses = logs.named("raft.leader.lost", since_s=elected_s, until_s=since_s)
-    led_s = max([elected_s, *map(unheard_since_s, losses[:1])])
+    led_s = max([elected_s, *map(unheard_since_s, losses)])
     # A killed process can lose its last lines without leaving a gap. Its successor then starts in a later term.
     starts = logs.named("raft.state.restored", since_s=elected_s, until_s=since_s)
     terms = [one.term for one in earlier[-1:]] + [one.term for one in starts if one.node == expiry.node]
