@@ -158,6 +158,8 @@ class Truth:
                 self._begin(at_s, "full disk", member)
             case "repair disk":
                 self._end(at_s, _DISK, member)
+            case "installs":
+                self.facts.append(Fact("installed snapshot", (member,), at_s, at_s, details=action))
             case "put back":
                 self._begin(at_s, "rolled back", member)
             case "recovers":

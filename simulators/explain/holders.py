@@ -250,7 +250,10 @@ class Holders:
 
     async def _act(self, case: Case, randomness: random.Random) -> None:
         if case.action == "compacts":
-            case.compacts_to = max((one.node.revision for one in self.cluster.processes if one.node), default=1)
+            newest = max((one.node.revision for one in self.cluster.processes if one.node), default=1)
+            # Clients of etcd have no ids in the log, so only the revision tells whose compaction an entry is.
+            taken = {one.compacts_to for one in self.cases}
+            case.compacts_to = next(revision for revision in count(newest) if revision not in taken)
         with suppress(CoordError), trio.move_on_after(_CASE_S):
             if case.is_etcd_other:
                 case.other_ids.add(0)

@@ -162,7 +162,12 @@ class _Host(SimHost):
         node.schedule.tick.jobs.insert(0, partial(self._on_tick, node))
         found = {"id": node.member_id, "index": node.raft.log.last_index, "cluster": node.cluster_id}
         self._recorder("recovers", member=self.settings.location, **found)
+        node.installation.resume = partial(self._on_snapshot, node, node.installation.resume)
         return node
+
+    def _on_snapshot(self, node: Node, resume: Callable[[int], None], revision: int) -> None:
+        self._recorder("installs", member=self.settings.location, index=node.machine.applied_index)
+        resume(revision)
 
     def _on_tick(self, node: Node) -> None:
         if (late_s := node.schedule.late_s) > _PAUSE_S:

@@ -281,17 +281,24 @@ def _gave_up_first(loss: Fact, truth: Truth) -> bool:
 
 
 def _restore_ended_session(loss: Fact, truth: Truth) -> bool:
-    """S38: a client of coord ends its session when it meets the restored cluster, whatever becomes of its renewal."""
-    began_s = min(one.began_s for one in _before("holder began", loss, truth))
-    first_s = min(one.began_s for one in _before("refusal", loss, truth))
-    return bool(loss.details["holder"][0] and truth.find(["restored"], None, began_s, first_s))
+    """Return whether the lease expired in a restored cluster that has refused no renewal of a live session.
+
+    S38: a client of coord ends its session when it meets the restored cluster, whatever becomes of its renewal.
+    """
+    began_s = min((one.began_s for one in _before("holder began", loss, truth)), default=-inf)
+    last_s = max(one.began_s for one in _before("refusal", loss, truth))
+    return bool(truth.find(["restored"], None, began_s if loss.details["holder"][0] else last_s, loss.began_s))
+
+
+def _proposer(fact: Fact, truth: Truth) -> str | None:
+    leaders = (one.after["leader"] for one in truth.steps if one.after["term"] == fact.details["term"])
+    return truth.names.get(fact.details["origin"] or next(filter(None, leaders), 0))
 
 
 def _applied_s(fact: Fact, truth: Truth) -> float | None:
     """Return when the process that has proposed an entry was seen to have applied it, or None if it ended before."""
     details = fact.details
-    leaders = (one.after["leader"] for one in truth.steps if one.after["term"] == details["term"])
-    member = truth.names.get(details["origin"] or next(filter(None, leaders), 0))
+    member = _proposer(fact, truth)
     own = [one for one in truth.steps if one.member == member]
     applied = (one.at_s for one in own if one.at_s >= fact.began_s and one.after["applied"] >= details["index"])
     if (applied_s := next(applied, None)) is None:
@@ -308,8 +315,16 @@ def must_be_told(truth: Truth) -> Iterator[Fact]:
     """Yield the losses and actions that whole logs have to tell. The manual names the exceptions."""
     for fact in truth.find(["lost lock", "deleted keys", *_DEEDS], None, -inf, inf):
         details = fact.details
-        if details["name"] and _applied_s(fact, truth) and not _may_be_own(details):
+        if details["name"] and _has_applied(fact, truth) and not _may_be_own(details):
             yield fact
+
+
+def _has_applied(fact: Fact, truth: Truth) -> bool:
+    """Only the member that proposed an entry logs it, and cannot do so if a snapshot takes it past that entry."""
+    if (applied_s := _applied_s(fact, truth)) is None:
+        return False
+    snapshots = truth.find(["installed snapshot"], _proposer(fact, truth), fact.began_s, applied_s)
+    return all(one.details["index"] < fact.details["index"] for one in snapshots)
 
 
 def _may_be_own(details: Action) -> bool:
