@@ -10,8 +10,6 @@ import sys
 from collections.abc import Sequence
 from typing import Final
 
-from coord.helpers.libraries import installation_advice
-
 try:
     import click
 
@@ -25,6 +23,8 @@ try:
     from coord.tools.errors import EXIT_ARGUMENTS, SHOWN_MAX, CommandError
 except ImportError as missing:
     # The script `coord` imports this module before it calls `main`, so `main` cannot report this failure.
+    from coord.helpers.libraries import installation_advice
+
     if advice := installation_advice(missing):
         sys.exit(f"Error: {advice}")
     raise
@@ -197,6 +197,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
     except CommandError as failure:
         return _report(failure, arguments)
     except (ImportError, BaseExceptionGroup) as error:
+        from coord.helpers.libraries import installation_advice
+
         if advice := installation_advice(error):
             return _report(CommandError(advice))
         raise

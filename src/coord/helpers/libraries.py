@@ -1,12 +1,14 @@
 """Says what to install when coord cannot import one of its libraries, as after `pip install --no-deps`.
 
 Nothing is checked in advance, because most commands need only some of the libraries. This module must work without any
-of them.
+of them. Commands import it only after a failure, to start faster.
 """
 
 from __future__ import annotations
 
+import shlex
 import sys
+from traceback import walk_tb
 from typing import Final
 
 REQUIREMENTS: Final = {
@@ -40,8 +42,6 @@ def installation_advice(error: BaseException) -> str:
 
     Return an empty string for any other error.
     """
-    import shlex  # imported lazily, because every command loads this module
-
     if isinstance(error, MissingLibraryError):
         return str(error)
     if isinstance(error, BaseExceptionGroup):
@@ -61,8 +61,6 @@ def _imported_by_coord(error: ImportError) -> str:
     The name in the error is not enough. A user's test may import `yaml` too, and a library may lack a dependency of its
     own, which installing that library brings along.
     """
-    from traceback import walk_tb
-
     imported = (error.name or "").partition(".")[0]
     for frame, _ in reversed(list(walk_tb(error.__traceback__))):
         package = str(frame.f_globals.get("__package__") or frame.f_globals.get("__name__")).partition(".")[0]

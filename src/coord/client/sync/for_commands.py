@@ -15,7 +15,6 @@ from coord.client.connection.endpoints import Endpoint
 from coord.client.requests import Request
 from coord.client.sync.client import BlockingClient
 from coord.errors import Unimplemented
-from coord.helpers.libraries import installation_advice
 
 if TYPE_CHECKING:
     from coord.client.admin.authors import Author
@@ -53,8 +52,11 @@ def opened(client: BlockingClient) -> Iterator[None]:
             finally:
                 portal = client._driver._portal
     except Exception:
-        if portal is not None and portal._failure is not None and installation_advice(portal._failure):
-            raise portal._failure from None
+        if portal is not None and portal._failure is not None:
+            from coord.helpers.libraries import installation_advice
+
+            if installation_advice(portal._failure):
+                raise portal._failure from None
         raise
 
 
