@@ -15,7 +15,7 @@ import pytest
 import coord
 from bench.launcher import free_port
 from coord.cli import main as entry
-from coord.helpers.libraries import REQUIREMENTS, installation_advice
+from coord.helpers.libraries import REQUIREMENTS, MissingLibraryError, installation_advice
 from coord.testing.local_node import local_node
 
 SOURCE = Path(coord.__file__).parent.parent
@@ -54,6 +54,15 @@ def test_other_failures_get_no_advice() -> None:
     assert not installation_advice(failure_of("import coord.no_such_module"))
     assert not installation_advice(failure_of("exec('def run(): import yaml', g := {'__name__': 'trio'}); g['run']()"))
     assert not installation_advice(ExceptionGroup("", [failure_of("1 / 0")]))
+
+
+def test_a_library_that_fails_while_it_loads_is_named() -> None:
+    error = failure_of("""exec("raise ImportError('no libssl')", {"__name__": "trio"})""")
+    assert " trio (no libssl). " in installation_advice(error)
+
+
+def test_the_advice_of_a_child_process_is_passed_on() -> None:
+    assert installation_advice(MissingLibraryError("install lmdb")) == "install lmdb"
 
 
 def test_an_import_hook_does_not_hide_who_imports(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -116,7 +125,7 @@ def without(module: str, home: Path, *words: str, endpoint: str) -> subprocess.C
         ("attrs", "get a", "attrs"),
         ("cronsim", "once job --cron '* * * * *' true", "cronsim"),
         ("outcome", "top", "trio"),  # a dependency of trio
-        ("websockets", "put a {long}", "websockets"),  # imported by the client's thread
+        ("websockets", "watch {long}", "websockets"),  # imported by the client's thread, for a long message
         ("lmdb", "dev --nodes 1 --port {port}", "lmdb"),  # imported by a child process
     ],
 )
@@ -153,3 +162,20 @@ async def test_cluster(coord_cluster):
     assert all(line.endswith(f"'{REQUIREMENTS[module]}'") for line in advice)
     assert done.stdout.count("E   ModuleNotFoundError") == 1, "only the test's own import has a traceback"
     assert " 1 passed" in done.stdout
+
+
+@pytest.mark.slow
+def test_a_fixture_of_a_module_can_skip_its_tests_for_lack_of_trio(endpoint: str, tmp_path: Path) -> None:
+    tests = "async def test_one(coord_cluster): pass\nasync def test_two(coord_cluster): pass\n"
+    guard = """
+import pytest
+
+@pytest.fixture(scope="module", autouse=True)
+def needs_trio(): pytest.importorskip("trio")
+"""
+    (tmp_path / "test_guarded.py").write_text(guard + tests)
+    (tmp_path / "test_unguarded.py").write_text(tests)
+    words = "pytest", "-p", "coord.testing.pytest_plugin", "-rN", "test_guarded.py", "test_unguarded.py"
+    done = without("trio", tmp_path, *words, endpoint=endpoint)
+    assert " 2 skipped, 2 errors" in done.stdout
+    assert done.stdout.count("\ncoord cannot import the Python package trio ") == 2, done.stdout
