@@ -175,9 +175,10 @@ def output(*command: str) -> str:
 
 
 def described() -> str:
-    """Return the measured commit, and whether the working tree has changes."""
+    """Return the measured commit, and whether the working tree has changes other than the recorded results."""
     try:
-        return output("git", "describe", "--always", "--dirty")
+        changes = output("git", "diff", "HEAD", "--name-only", "--", ":/", ":!results.json")
+        return output("git", "describe", "--always") + ("-dirty" if changes else "")
     except (OSError, subprocess.CalledProcessError):
         return "not from a checkout"
 

@@ -10,8 +10,6 @@ from pathlib import Path
 from statistics import fmean
 from typing import Any, Final
 
-from coord import __version__
-
 from .markdown import table
 from .outputs import as_table
 from .repeats import merged_tables, ratio_of_runs
@@ -61,17 +59,12 @@ _ROWS: Final = {
 }
 """What is done in each row of the comparison with etcd, in the order of the table."""
 _HEADLINES: Final = {
-    "puts, 1 000 callers on 10 connections": ("put-10-1000", "grpc-put-10-1000"),
-    "gets, 1 000 callers on 10 connections": ("get-10-1000", "grpc-get-10-1000"),
-    "puts, one caller": ("put-1-1", "grpc-put-1-1"),
-    "gets, one caller": ("get-1-1", "grpc-get-1-1"),
-    "lock and unlock": ("lock", "grpc-lock-any"),
-    "the same on a slow disk": ("lock-slow-disk", ""),
-    "a fenced transaction under two locks": ("transfer", ""),
-    "a lock that 20 take in turn": ("handoff", ""),
-    "a list of 10 000 objects of Kubernetes": ("", "k8s-list"),
+    "put-10-1000": "puts by 1 000 callers",
+    "put-1-1": "puts by one caller",
+    "lock": "lock and unlock, uncontended",
+    "failover": "pause of writes when the leader is killed",
 }
-"""The README's operations, with their rows for coord's client and for etcd's."""
+"""The rows that the README shows."""
 
 
 def page(path: Path) -> str:
@@ -112,7 +105,7 @@ def _comparison(benchmark: str, results: dict[str, Any]) -> str:
             f"`{name}`",
             _ROWS[name].format(clients=f"{rows[name][0]['clients']:,}".replace(",", " ")),
             *(_value(rows[name], side) for side in ("etcd", "coord")),
-            _ratio(rows[name], with_spread=True),
+            _ratio(rows[name]),
             _of_both(rows[name], "p99_ms", 1) if rows[name][0]["unit"] == "/s" else "",
             _of_both(rows[name], "server_cpu_s", 3),
             _of_both(rows[name], "sync_ms", 1),
@@ -123,17 +116,11 @@ def _comparison(benchmark: str, results: dict[str, Any]) -> str:
 
 
 def _headlines(results: dict[str, Any]) -> str:
-    rows = _rows(results["side_by_side"]) | _rows(results["one_caller"])
-    lines = [(text, *(name and _ratio(rows[name]) for name in names)) for text, names in _HEADLINES.items()]
-    ours, theirs = ({name: _value(row, side) for name, row in rows.items()} for side in ("coord", "etcd"))
-    head = f"times the speed of etcd {_etcd_release(results['one_caller'])}", "by coord's client", "by etcd's client"
-    return (
-        f"{table(head, lines)}\n\n"
-        f"Writes pause for {ours['failover']} when the leader is killed, and for {ours['hung-leader']} when it "
-        f"hangs. With etcd they pause for {theirs['failover']} and {theirs['hung-leader']}.\n"
-        f"After the same puts, three nodes of coord take {ours['memory']} of memory, and three of etcd "
-        f"{theirs['memory']}."
-    )
+    sources = results["side_by_side"], results["one_caller"]
+    rows = _rows(sources[0]) | _rows(sources[1])
+    head = "what is done", "coord", f"etcd {_etcd_release(sources[1])}"
+    lines = [(text, _value(rows[name], "coord"), _value(rows[name], "etcd")) for name, text in _HEADLINES.items()]
+    return f"{table(head, lines)}\n\nMeasured with {_measured_with(*sources)}."
 
 
 _TABLES: Final[dict[str, Callable[[dict[str, Any]], str]]] = {
@@ -144,10 +131,19 @@ _TABLES: Final[dict[str, Callable[[dict[str, Any]], str]]] = {
 
 
 def _source(name: str, result: dict[str, Any]) -> str:
-    cpus = result["machine"]["processors"].split()[0]
-    is_current = result["release"].split(".")[:2] == __version__.split(".")[:2]
-    release = "this release" if is_current else "an earlier release"
-    return f"`bench/record.py {name}` measured this with {release}, on {cpus} CPUs and {result['python']}."
+    return f"`bench/record.py {name}` measured this with {_measured_with(result)} and {result['python']}."
+
+
+def _measured_with(*results: dict[str, Any]) -> str:
+    """Return the releases and the processors of some results, as they were recorded."""
+    releases = dict.fromkeys(result["release"] for result in results)
+    processors = dict.fromkeys(map(_processors, results))
+    return f"coord {' and '.join(releases)}, on {' and '.join(processors)}"
+
+
+def _processors(result: dict[str, Any]) -> str:
+    counts, _, model = result["machine"]["processors"].partition(", ")
+    return f"{counts.split()[0]} CPUs ({model.replace('(R)', '')})"
 
 
 def _etcd_release(result: dict[str, Any]) -> str:
@@ -164,11 +160,11 @@ def _value(row: _Row, side: str) -> str:
     return f"{number} {row[0]['unit']}".replace(" /", "/")
 
 
-def _ratio(row: _Row, *, with_spread: bool = False) -> str:
+def _ratio(row: _Row) -> str:
     if row[0]["ratio"] is None:
         return ""
     ratios = [(run["ratio"]["median"], run["ratio"]["least"], run["ratio"]["most"]) for run in row]
-    text = ratio_of_runs(ratios, with_spread=with_spread)
+    text = ratio_of_runs(ratios)
     is_behind = float(re.split("[ (]", text)[0]) < 1
     return f"**{text}**" if is_behind else text
 

@@ -13,7 +13,7 @@ _AGREE_WITHIN: Final = 1.1
 _RATIO: Final = re.compile(r"([\d.]+) \(([\d.]+)–([\d.]+)\)")
 
 
-def ratio_of_runs(runs: Sequence[tuple[float, ...]], *, with_spread: bool) -> str:
+def ratio_of_runs(runs: Sequence[tuple[float, ...]]) -> str:
     """Return the mean of the runs' medians, or their range if they differ by more than a tenth.
 
     Each run is the median, the least and the most of its pairs. The spread is that of the pairs of all runs.
@@ -24,7 +24,7 @@ def ratio_of_runs(runs: Sequence[tuple[float, ...]], *, with_spread: bool) -> st
     text = f"{low:.2f} to {high:.2f}" if high > _AGREE_WITHIN * low else f"{fmean(medians):.2f}"
     least = f"{min(leasts):.2f}"
     most = f"{max(mosts):.2f}"
-    return f"{text} ({least}–{most})" if with_spread and least != most else text
+    return f"{text} ({least}–{most})" if least != most else text
 
 
 def merged_tables(tables: Sequence[str]) -> str:
@@ -34,7 +34,7 @@ def merged_tables(tables: Sequence[str]) -> str:
 
     def merged(cells: Sequence[str]) -> str:
         ratios = [tuple(map(float, found.groups())) for cell in cells if (found := _RATIO.fullmatch(cell))]
-        return ratio_of_runs(ratios, with_spread=True) if ratios else cells[0]
+        return ratio_of_runs(ratios) if ratios else cells[0]
 
     runs = [[[cell.strip() for cell in line.split("|")[1:-1]] for line in one.splitlines()] for one in tables]
     head, _, *rows = ([merged(cells) for cells in zip(*lines, strict=True)] for lines in zip(*runs, strict=True))

@@ -12,13 +12,12 @@ from typing import Any
 
 import pytest
 
-import coord
 from docs.make import figures
 from tests.bench.programs import BENCH
 
-SOURCE = {"command": "bench/x.py --fast", "release": coord.__version__, "python": "Python 3.99"}
-MACHINE = {"processors": "4 of 8, a CPU", "etcd": "3.7.0, go1.0"}
-SAYS_SOURCE = "`bench/record.py side_by_side` measured this with this release, on 4 CPUs and Python 3.99."
+SOURCE = {"command": "bench/x.py --fast", "release": "9.9.0", "python": "Python 3.99"}
+MACHINE = {"processors": "4 of 8, Chip(R) 1", "etcd": "3.7.0, go1.0"}
+SAYS_SOURCE = "`bench/record.py side_by_side` measured this with coord 9.9.0, on 4 CPUs (Chip 1) and Python 3.99."
 VALUES = {
     "memory": ([330.0], [300.0]),
     "put-1-1": ([1_000.0, 3_000.0, 8_000.0], [1_000.0, 1_500.0, 2_000.0]),
@@ -89,24 +88,24 @@ def test_the_comparison_has_etcd_first_and_is_bold_where_coord_is_behind(compari
     assert source == f"{SAYS_SOURCE} etcd was 3.7.0."
 
 
-def test_the_headlines_have_ratios_pauses_and_memory(comparison: dict[str, Any]) -> None:
-    head, *lines, pauses, memory = block("headlines", comparison)
-    assert "etcd 3.7.0" in head
-    assert {"| puts, one caller | 2.00 | **0.50** |", "| lock and unlock | 3.00 | 3.00 |"} <= set(lines)
-    assert pauses == (
-        "Writes pause for 80 ms when the leader is killed, and for 600 ms when it hangs. "
-        "With etcd they pause for 1 200 ms and 1 500 ms."
-    )
-    assert memory.endswith("coord take 330 MiB of memory, and three of etcd 300 MiB.")
+def test_the_headlines_have_both_sides_and_name_each_release(comparison: dict[str, Any]) -> None:
+    comparison["one_caller"]["release"] = "9.10.0"
+    head, *lines, source = block("headlines", comparison)
+    assert head == "| what is done | coord | etcd 3.7.0 |"
+    assert "| puts by one caller | 3 000/s | 1 500/s |" in lines
+    assert "| pause of writes when the leader is killed | 80 ms | 1 200 ms |" in lines
+    assert source == "Measured with coord 9.9.0 and 9.10.0, on 4 CPUs (Chip 1)."
 
 
-@pytest.mark.parametrize(("second", "shown"), [(3.3, "3.15"), (3.4, "3.00 to 3.40"), (0.9, "**0.90 to 3.00**")])
+@pytest.mark.parametrize(
+    ("second", "shown"),
+    [(3.3, "3.15 (0.50–3.50)"), (3.4, "3.00 to 3.40 (0.50–3.50)"), (0.9, "**0.90 to 3.00 (0.50–3.50)**")],
+)
 def test_two_runs_that_differ_by_over_a_tenth_give_a_range(comparison, second, shown) -> None:
     (row,) = (row for row in comparison["one_caller"]["rows"] if row["row"] == "lock")
     repeated = row | {"ratio": {"median": second, "least": 0.5, "most": 3.5}}
     comparison["one_caller"]["second_run"] = {"rows": [repeated]}
-    assert f"| lock and unlock | {shown} | 3.00 |" in block("headlines", comparison)
-    assert any(f"{shown.strip('*')} (0.50–3.50)" in line for line in block("one_caller", comparison))
+    assert any(f"| {shown} |" in line for line in block("one_caller", comparison))
 
 
 def test_the_tables_of_two_runs_become_one() -> None:
@@ -175,4 +174,4 @@ def test_no_page_gets_raw_output(name: str) -> None:
 
 
 def test_figures_of_an_earlier_release_do_not_pass_for_todays() -> None:
-    assert "with an earlier release" in printed("x", "| a |\n| - |", release="0.1.0")[-1]
+    assert "with coord 0.1.0," in printed("x", "| a |\n| - |", release="0.1.0")[-1]
