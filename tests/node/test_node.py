@@ -289,6 +289,7 @@ def test_invalid_requests_get_the_reason() -> None:
             (Method.WATCH_CREATE, [b"a", b"", 0, -1], "negative"),
             (Method.WATCH_CREATE, [b"a", b"", 0, 0, 1], "no_put"),
             (Method.STATUS, [1], "status has more than the 0 items"),
+            (Method.LEASE_KEEP_ALIVE, [[1], 1], "lease_keep_alive has more than the 1 item that"),
             (Method.HASH_KV, [10], "future revision"),
         ):
             with pytest.raises(ApiError, match=text):

@@ -10,6 +10,7 @@ from coord.cli.commands.users import cert_keys
 from coord.cli.main import main
 from coord.errors import FailedPrecondition, Kind
 from coord.observe.events import CATALOGUE
+from coord.observe.explain.evidence import SAYS
 from coord.observe.explain.rules.alarms import QUOTA_ADVICE
 from coord.tools.errors import CommandError, describe_error
 from coord.tools.mirror import cutover
@@ -22,6 +23,7 @@ from tests.observe.test_explain_questions import DENIED, explained
     ("kind", "advice"),
     [
         (Kind.NO_LEADER, "'coord recover' only if most members are permanently lost"),
+        (Kind.FUTURE_REVISION, "use an earlier one, or omit it in a read"),  # a compaction needs a revision
         (Kind.PEER_URL_EXISTS, "remove that member if it is permanently lost"),
         (Kind.AUTH_NEEDS_ROOT, "After 'coord auth disable', every client could read and change everything"),
     ],
@@ -35,11 +37,23 @@ def test_the_hint_for_an_error_of_the_cluster(kind, advice):
     [
         ("state.check.failed", "If all are listed, first find out which is right"),
         ("config.restart.needed", "only one member at a time"),
+        ("lease.clock.delayed", "at most the longest stall plus one TTL"),
         ("node.directory.full", "outside that directory"),
     ],
 )
 def test_the_meaning_of_an_event(event, advice):
     assert advice in CATALOGUE[event].meaning
+
+
+def test_the_help_of_prune_names_all_that_it_deletes(capsys):
+    assert main(["apply", "--help"]) == 0
+    said = " ".join(capsys.readouterr().out.split())
+    assert "Also delete the role of the same name, unless another user has it, and the quota" in said
+
+
+@pytest.mark.parametrize("event", ["client.lease.revoked", "client.lock.deleted"])
+def test_evidence_says_that_the_peer_is_the_client_that_asked(event):
+    assert "at the request of {peer}" in SAYS[event]
 
 
 def test_the_help_of_disarm_does_not_replace_all_members(capsys):

@@ -608,7 +608,8 @@ _info("lease.connection.closed",
       "connection.",
       client=TEXT, user=TEXT, peer=TEXT, leases=IDS)
 _warn("lease.clock.delayed",
-      "The node's process stalled for a while. That time is not deducted from the TTL of any lease.",
+      "The node's process stalled for a while. Leases get that time back. Between two renewals, a lease gets at most "
+      "the longest stall plus one TTL, so it still expires on a host that keeps stalling.",
       ms=FLOAT)
 _info("watch.stream.denied",
       "A watch was canceled, because its user lost the permission to read the keys, or its token is no longer valid.",

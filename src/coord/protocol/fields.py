@@ -76,7 +76,8 @@ def check_fields(what: str, items: Any, fields: tuple[Field, ...], required: int
     if type(items) is not list:
         raise InvalidArgument(f"coord: the arguments of {what} must be an array, not {name_of(items)}")
     if len(items) > len(fields):
-        raise Unimplemented(f"coord: {what} has more than the {len(fields)} items that this release supports")
+        noun = "item" if len(fields) == 1 else "items"
+        raise Unimplemented(f"coord: {what} has more than the {len(fields)} {noun} that this release supports")
     if len(items) < required:
         raise InvalidArgument(f"coord: {what} is missing the field '{fields[len(items)].name}'")
     item: Any

@@ -66,7 +66,7 @@ LOGIN_FROM_ENVIRONMENT: Final = " or COORD_USER, or set COORD_PROFILE to a profi
 """Ends the hint for `Kind.NO_LOGIN`. A mirror removes it for a cluster whose flags have a prefix, because these
 variables do not apply to that cluster."""
 _HINTS: Final[Mapping[Kind, str]] = {
-    Kind.FUTURE_REVISION: ("the store has not reached that revision yet; omit the revision to read the latest data"),
+    Kind.FUTURE_REVISION: "the store has not reached that revision yet; use an earlier one, or omit it in a read",
     Kind.LEASE_NOT_FOUND: ("the lease has expired, was revoked, or never existed; 'coord lease list' shows all leases"),
     Kind.LEASE_EXISTS: "omit the lease id to let the node choose one",
     Kind.LEASE_TTL_TOO_LARGE: "a TTL must be at most 9000000000 seconds",

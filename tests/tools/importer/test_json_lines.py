@@ -95,7 +95,7 @@ def test_an_output_may_be_larger_than_any_record(monkeypatch: pytest.MonkeyPatch
 )
 def test_single_records_are_decoded_with_a_warning(text: str, pairs: dict[bytes, bytes]) -> None:
     found, _, said = read(text)
-    assert (found, "which are decoded from Base64" in said) == (pairs, True)
+    assert (found, ". They are decoded from Base64" in said) == (pairs, True)
 
 
 @pytest.mark.parametrize(
@@ -109,7 +109,7 @@ def test_single_records_are_decoded_with_a_warning(text: str, pairs: dict[bytes,
         ([{"key": "a", "flags": 0, "value": "db.internal"}, {"key": "b", "flags": 0, "value": ""}], ""),
         (
             [{"key": "a", "flags": 0, "value": "5432"}, {"key": "b", "flags": 0, "value": ""}],
-            "imported as plain text. To decode",
+            ". They are imported as plain text. To decode",
         ),
         (
             [OF_CONSUL[1], *({"key": key, "flags": 0, "value": "red"} for key in "ab")],

@@ -218,12 +218,12 @@ class _Reader:
             remedy = "use jq '.[].flags = 0'"
         if is_encoded := records.is_convincing and not records.text_line:
             as_text = f"jq -c '{each}{{key, value, lease}}'"
-            self.warn([f"{about}, which are decoded from Base64. To import them as plain text, use {as_text}"])
+            self.warn([f"{about}. They are decoded from Base64. To import them as plain text, use {as_text}"])
         elif records.valueless_line:
             raise self.text.wrong("has no value", EXAMPLE, records.valueless_line)
         elif records.has_base64:
             why = f", because line {records.text_line} is not valid Base64" if records.text_line else ""
-            self.warn([f"{about}, which are imported as plain text{why}. To decode them from Base64, {remedy}"])
+            self.warn([f"{about}. They are imported as plain text{why}. To decode them from Base64, {remedy}"])
         for key, value in records.pairs.items():
             name = b64decode(key) if is_encoded and "key" in tool.encoded else key
             if name in self.pairs:

@@ -161,7 +161,11 @@ apply = Command(
     """,
     flags=(
         Flag("check", "Show the changes that are needed, without making them."),
-        Flag("prune", "Delete the users that the file does not name, except for root."),
+        Flag(
+            "prune",
+            "Delete the users that the file does not name, except for root. Also delete the role of the same name, "
+            "unless another user has it, and the quota of each prefix on which only that role had a permission.",
+        ),
         Flag("insecure", "Enable authentication even if the members communicate without TLS."),
     ),
 )
