@@ -3,7 +3,8 @@
     python -m simulators.disks.search                                all searches
     python -m simulators.disks.search one-disk --fault index-alone   one search, with a fault of release 0.2
 
-docs/internals/disk_rollback.md and auto_rejoin.md explain the protocols, and what is checked.
+docs/internals/disk_rollback.md and auto_rejoin.md explain the protocols. The docstrings of `simulators.disks` and
+`simulators.disks.lost` say what is checked.
 """
 
 from __future__ import annotations

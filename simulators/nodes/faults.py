@@ -1,4 +1,13 @@
-"""The faults of a simulated cluster. They are drawn from a seed, one or two at a time, and end after a while."""
+"""The faults of a simulated cluster. They are drawn from a seed, one or two at a time, and end after a while.
+
+This file has kills, power failures, pauses, slow and failing disks, disk rollbacks, cloned machines, cuts, resets and
+delays, and a member that only receives, only sends, or hardly gets a CPU. `operator_faults.py` adds an operator who
+adds, removes, replaces and stops members. `lost_disks.py` adds a member that loses its disk and rejoins by itself,
+while it crashes, loses another disk, or gets its former disk back.
+
+Several disks can be rolled back at once. That fault excludes all others, because the guarantee needs a reachable member
+with every write.
+"""
 
 from __future__ import annotations
 

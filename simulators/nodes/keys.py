@@ -1,7 +1,25 @@
 """Hosts as `coord init` and `coord join` make them, which join, move and are removed among other faults (S52).
 
-A removed host starts again from a copy of its disk, or poses as a member. `removed_hosts.py` checks that it gains
-nothing. A member that has missed a change must come back by itself, and `rotations.py` replaces the CA meanwhile.
+`--keys` plays a cluster that requires keys, with users and four of the usual faults. Every second seed has a restore or
+a recovery. Two operators replace the CA all the time (`rotations.py`), and this file adds these faults:
+
+- join: A host joins in the steps of a token. It may crash after its first start.
+- removal: A member is removed. The leader often dies before the new key for logins is committed.
+- absence: A member is down while a host joins and takes the lead, and another member is removed.
+- renumber: A host gets a new address and its old one again, with crashes.
+- return: A removed host starts with a copy of its disk from before the removal.
+- pose: A removed host runs at the address of a member that is down, with a copy of that member's disk.
+
+Besides the usual checks, a run fails if:
+
+- a member that has applied a removal accepts that host's key, also after a restore (`removed_hosts.py`);
+- a posing host sends or gets a message;
+- any message of a removed host contains a key that signs logins after its removal, or the key of a later CA;
+- two members could not verify each other's certificates at any moment, or the last rotation does not end;
+- a member that was absent or has moved is not ready within 30 s.
+
+Simulated certificates are only names, and a join has no token. `tests/integration/test_removed_host.py` tries the real
+files of a removed host.
 """
 
 from __future__ import annotations

@@ -1,4 +1,31 @@
-"""Starts the clients that a plan asks for."""
+"""Starts the clients that a plan asks for.
+
+Every run has clients that write, read, watch and hold leases (`clients.py`). Each feature adds its own:
+
+- `users` (`auth.py`): Root adds users, enables authentication, changes permissions and passwords, and removes all
+  again. Clients log in. One tries old and empty passwords.
+- `etcd` (`etcd_connection.py`, `grpc.py`): Half of the clients speak gRPC to the real gateway.
+- `locks` (`contenders.py`): etcd's `Lock` and `Campaign` contend with coord's real client for the same names. Calls are
+  given up, arrive late, and are repeated elsewhere.
+- `copies` (`copies.py`): Locks, read-write locks, a semaphore and etcd's `Campaign` share one name. A script puts,
+  copies and imports their keys. In every third seed, the rows of leases have no room for notes.
+- `counters` (`counters.py`): Two clients add to three counters, alone and in transactions, at any cluster version. They
+  also delete them, give them leases, and write values that make an add fail.
+- `past` (`past.py`): Clients read histories and diffs, and revert keys while others write them.
+- `imports` (`imports.py`): Parts arrive in any order, clients die, and commits race with the end of their lease.
+- `restore` (`restores.py`): Members keep archives, and a client fetches backups. Then all members die. The operator
+  restores a backup, alone or with the archives to their end, a revision or a time, or runs `recover`. The clients run
+  on.
+- `releases` (`releases.py`): Members start and join with older releases, while the cluster version rises and falls.
+- `quotas` (`quotas.py`): Root sets and removes small, nested quotas on the keys of all clients. A count takes many
+  steps, and allowances run out.
+- `limits` (`limits.py`): Root changes the limits of users. Deletes overtake delayed puts, and one user tries to end the
+  sessions of another.
+- `slices` (`slices.py`): Each integer constant with `SLICE` in its name becomes tiny. Clients make calls on many keys.
+
+Restores and `recover` run their real code on LMDB, in a temporary directory (`data_dirs.py`). No other fault is
+injected until the new cluster has all its voters.
+"""
 
 from __future__ import annotations
 

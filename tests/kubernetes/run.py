@@ -1,6 +1,12 @@
 """`make kubernetes`: takes the image and the Helm chart through their life, on a real control plane.
 
-`STEPS=stand` starts a cluster and keeps it. Meanwhile, `make kubernetes STEPS="…"` runs just those steps there.
+Steps take their commands from docs/kubernetes.md or from a pod's log where those have one. From `team` to
+`lost_volume`, one program holds a lock with the default TTL, and writes twice a second. The program exits at its first
+error or lost write, which fails the step.
+
+`STEPS="drain lost_host"` runs some steps, after `install` and `team` if they need those. `STEPS=stand` starts a cluster
+and keeps it. Meanwhile, `make kubernetes STEPS="…"` in another terminal runs only the named steps there. The logs of
+all pods are in `build/kubernetes/logs/`.
 """
 
 from __future__ import annotations

@@ -46,13 +46,19 @@ INVOICES = """
 
 
 def fork(shop: Shop) -> None:
-    """Deploy a handler that makes a pool of processes for each order, and terminates it."""
+    """Deploy a handler that makes a pool of processes for each order, and terminates it.
+
+    Users notice nothing.
+    """
     with no_repeated_report(shop), no_failed_work(shop), deployed(shop, QUEUE, FORKS):
         shop.settle()
 
 
 def hang(shop: Shop) -> None:
-    """Deploy a handler with a time limit, which hangs for good at some orders."""
+    """Deploy a handler with a time limit, which hangs for good at some orders.
+
+    Only those five orders are set aside.
+    """
     orders = shop.client.queue("orders")
     with no_repeated_report(shop), deployed(shop, QUEUE, HANGS):
         for number in range(HANGING_ORDERS):
@@ -66,7 +72,10 @@ def hang(shop: Shop) -> None:
 
 
 def schedule(shop: Shop) -> None:
-    """Deploy another period for the report, and another hour for a daily job that has run today."""
+    """Deploy another period for the report, and another hour for a daily job that has run today.
+
+    Users notice nothing. No period runs twice.
+    """
     hour = datetime.now().hour
     with no_repeated_report(shop), no_failed_work(shop):
         deploy(shop, JOB, JOB + INVOICES.format((hour - 3) % 24))

@@ -14,37 +14,61 @@ LIMITED_S = 60
 
 
 def requests(shop: Shop) -> None:
-    """Allow the shop fewer requests than it makes."""
+    """Allow the shop fewer requests than it makes.
+
+    A worker restarts meanwhile. Orders are slower, and some get status 503. Shipping and reports go on.
+    """
     at_limit(shop, "requests", 20)
 
 
 def write_bytes(shop: Shop) -> None:
-    """Allow the shop to write fewer bytes than it does."""
+    """Allow the shop to write fewer bytes than it does.
+
+    A worker restarts meanwhile. Orders are slower, and some get status 503. Shipping and reports go on.
+    """
     at_limit(shop, "write_bytes", 2048)
 
 
 def leases(shop: Shop) -> None:
-    """Allow the shop no further session."""
+    """Allow the shop no further session.
+
+    A worker restarts meanwhile. Users notice nothing. The other workers go on while the new one waits for a session or
+    a connection.
+    """
     at_limit(shop, "leases", 1)
 
 
 def watches(shop: Shop) -> None:
-    """Allow the shop no further watch."""
+    """Allow the shop no further watch.
+
+    A worker restarts meanwhile. Users notice nothing. The other workers go on while the new one waits for a session or
+    a connection.
+    """
     at_limit(shop, "watches", 1)
 
 
 def connections(shop: Shop) -> None:
-    """Allow the shop no further connection."""
+    """Allow the shop no further connection.
+
+    A worker restarts meanwhile. Users notice nothing. The other workers go on while the new one waits for a session or
+    a connection.
+    """
     at_limit(shop, "connections", 1)
 
 
 def quota_of_bytes(shop: Shop) -> None:
-    """Let waiting orders fill the shop's quota of bytes."""
+    """Let waiting orders fill the shop's quota of bytes.
+
+    Orders get status 503 until the workers have made room.
+    """
     at_quota(shop, "bytes", 4000 + sum(len(kv.key) + len(kv.value) for kv in shop.client.range("", prefix=True)))
 
 
 def quota_of_keys(shop: Shop) -> None:
-    """Let waiting orders fill the shop's quota of keys."""
+    """Let waiting orders fill the shop's quota of keys.
+
+    Orders get status 503 until the workers have made room.
+    """
     at_quota(shop, "keys", 40 + len(list(shop.client.range("", prefix=True))))
 
 

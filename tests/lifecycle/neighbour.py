@@ -22,7 +22,10 @@ _REFUSED = "refused: "
 
 
 def neighbour(shop: Shop) -> None:
-    """Let a second team fill its space, rewrite a large key, list in eight loops, and leak leases and watches."""
+    """Let a second team fill its space, rewrite a large key, list in eight loops, and leak leases and watches.
+
+    That team has a quota and limits. Users notice nothing.
+    """
     root = shop.cluster
     profile = shop.directory / "blog.toml"
     limits = re.search(r"^coord user limit shop (--.*)", (ROOT / "docs/teams.md").read_text(), re.MULTILINE)[1]

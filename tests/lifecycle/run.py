@@ -1,4 +1,9 @@
-"""`make lifecycle`: takes the manual's example through deploys and outages, while orders come in."""
+"""`make lifecycle`: takes the manual's example through deploys and outages, while orders come in.
+
+The example is the shop of docs/tutorial-service.md, on three hosts. After each step, every acknowledged order must be
+shipped, no order may be set aside, and no process may have ended by itself. A step's docstring says what happens, and
+what the shop's users may notice. `make lifecycle STEPS="deploy revert"` runs only some steps.
+"""
 
 from __future__ import annotations
 
@@ -31,7 +36,8 @@ STEPS = {
 
 def play(shop: Shop, names: list[str]) -> None:
     for name, step in [("start", Shop.start), *((name, STEPS[name]) for name in names)]:
-        print(f"== {name}: {step.__doc__}", flush=True)
+        summary = (step.__doc__ or "").partition("\n")[0]
+        print(f"== {name}: {summary}", flush=True)
         began_at = time.monotonic()
         step(shop)
         shop.settle()

@@ -22,7 +22,10 @@ HANDOVER_S = 5
 
 
 def deploy(shop: Shop) -> None:
-    """Restart the processes of each host by SIGTERM, while its worker is in the middle of items."""
+    """Restart the processes of each host by SIGTERM, while its worker is in the middle of items.
+
+    Users notice nothing.
+    """
     with no_repeated_report(shop), no_failed_work(shop):
         for host in shop.hosts:
             with ThreadPoolExecutor() as pool, shop.stuck_inserts():
@@ -39,7 +42,10 @@ def deploy(shop: Shop) -> None:
 
 
 def shards(shop: Shop) -> None:
-    """Deploy a list with two new warehouses, and without an old one."""
+    """Deploy a list with two new warehouses, and without an old one.
+
+    Users notice nothing. A warehouse that is in both lists always has an owner.
+    """
     *kept, closed = shop.customers.warehouses
     shop.customers.warehouses = kept
     listed = ["airport", *kept, "harbour"]
@@ -56,7 +62,10 @@ def shards(shop: Shop) -> None:
 
 
 def database(shop: Shop) -> None:
-    """Stop the database for a while."""
+    """Stop the database for a while.
+
+    Orders are taken, and shipped later.
+    """
     shop.stop_database()
     time.sleep(OUTAGE_S)
     shop.start_database()
@@ -64,7 +73,10 @@ def database(shop: Shop) -> None:
 
 
 def outage(shop: Shop) -> None:
-    """Kill all nodes for a while. Meanwhile gunicorn replaces its workers, and one host's worker starts."""
+    """Kill all nodes for a while. Meanwhile gunicorn replaces its workers, and one host's worker starts.
+
+    Pages are served with the last settings. Orders get status 503.
+    """
     for member in shop.cluster.members:
         member.node.kill()
     ends_at = time.monotonic() + OUTAGE_S
@@ -89,7 +101,10 @@ def outage(shop: Shop) -> None:
 
 
 def backlog(shop: Shop) -> None:
-    """Take a rush of orders while the database is stuck."""
+    """Take a rush of orders while the database is stuck.
+
+    Orders are taken, and shipped later.
+    """
     with shop.stuck_inserts(), ThreadPoolExecutor(8) as pool:
         list(pool.map(lambda _: shop.customers.order(), range(BACKLOG)))
     began_at = time.monotonic()
@@ -98,7 +113,10 @@ def backlog(shop: Shop) -> None:
 
 
 def revert(shop: Shop) -> None:
-    """Undo a wrong setting. Since then, items were finished and put, and the job has run."""
+    """Undo a wrong setting. Since then, items were finished and put, and the job has run.
+
+    The setting is back. The queue and the job are left alone.
+    """
     with no_repeated_report(shop), no_failed_work(shop):
         with shop.stuck_inserts():
             shop.wait_until(lambda: held_items(shop) == 4 * len(shop.hosts), "all workers are busy")

@@ -16,7 +16,10 @@ from tests.lifecycle.steps import no_failed_work
 
 
 def upgrade(shop: Shop) -> None:
-    """Upgrade the nodes from 0.4, and end their unregistered certificates."""
+    """Upgrade the nodes from 0.4, and end their unregistered certificates.
+
+    Users notice nothing.
+    """
     with unnoticed(shop):
         for member in shop.cluster.members:
             member.node.stop()
@@ -29,7 +32,10 @@ def upgrade(shop: Shop) -> None:
 
 
 def hosts(shop: Shop) -> None:
-    """Replace all three hosts, one by one. Nobody refreshes the shop's profile meanwhile."""
+    """Replace all three hosts, one by one. Nobody refreshes the shop's profile meanwhile.
+
+    Users notice nothing. No process restarts, and no lock is lost.
+    """
     cluster = shop.cluster
     with unnoticed(shop):
         for old in list(cluster.members):
@@ -42,7 +48,10 @@ def hosts(shop: Shop) -> None:
 
 
 def ca(shop: Shop) -> None:
-    """Replace the CA."""
+    """Replace the CA.
+
+    Users notice nothing. No process restarts, and no lock is lost.
+    """
     member = shop.cluster.members[0]
     old = ssl.create_default_context(cafile=member.directory / "coord/ca.crt")
     with unnoticed(shop):
@@ -55,7 +64,10 @@ def ca(shop: Shop) -> None:
 
 
 def password(shop: Shop) -> None:
-    """Replace the shop's password."""
+    """Replace the shop's password.
+
+    Users notice nothing. No process restarts, and no lock is lost.
+    """
     old = shutil.copy(shop.profile, shop.directory / "old.toml")
     with unnoticed(shop):
         shop.cluster.coord(f"user passwd shop --save-profile {shop.profile}")
@@ -66,7 +78,10 @@ def password(shop: Shop) -> None:
 
 
 def renumber(shop: Shop) -> None:
-    """Give all hosts new addresses at once."""
+    """Give all hosts new addresses at once.
+
+    Orders get status 503 until the shop's profile is refreshed.
+    """
     first, *_ = members = shop.cluster.members
     for member in members:
         member.node.stop()
@@ -81,7 +96,10 @@ def renumber(shop: Shop) -> None:
 
 
 def recover(shop: Shop) -> None:
-    """Lose two hosts, and go on from the third."""
+    """Lose two hosts, and go on from the third.
+
+    Orders get status 503 until `coord recover` has run.
+    """
     survivor, *lost = shop.cluster.members
     with pause_of_orders(shop):  # the survivor may lack the last entries
         for member in lost:
@@ -93,7 +111,10 @@ def recover(shop: Shop) -> None:
 
 
 def restore(shop: Shop) -> None:
-    """Lose all hosts, and go on from a backup and the saved CA."""
+    """Lose all hosts, and go on from a backup and the saved CA.
+
+    Orders get status 503 until the backup is restored, and the profile is refreshed.
+    """
     first, *_ = members = shop.cluster.members
     saved = shop.directory / "saved"
     saved.mkdir()

@@ -22,7 +22,11 @@ _EACH_MINUTE = {"url": f"s3://{BUCKET}/coord/", "secret": "cloud", "schedule": "
 
 
 def bucket() -> None:
-    """The bucket and the CA make a new cluster, which saves there too. A Job that cannot save fails, and says why."""
+    """Save backups to a bucket, and restore from there.
+
+    The value `bucket` saves to SeaweedFS. The namespaces of coord and of the team are deleted. The bucket and the CA
+    make a new cluster, whose CronJob saves by its schedule. A Job that cannot reach the bucket fails.
+    """
     release.stop_program()
     written = release.written()
     ca = release.secret("shop", "coord-shop")["ca.crt"]
@@ -47,7 +51,11 @@ def bucket() -> None:
 
 
 def synced_bucket() -> None:
-    """Under Argo CD, neither a CronJob that has never run nor a failed backup keeps a commit from its last Job."""
+    """Check that neither a CronJob that has never run nor a failed backup holds up Argo CD.
+
+    Under Argo CD, the CronJob saves a backup and then fails. The application stays healthy, and the next commit gives a
+    team its Secret.
+    """
     release.start_anew()
     values = {"size": 1, "bucket": _EACH_MINUTE}
     with argo.running():

@@ -17,7 +17,10 @@ _WATCHED_S = 30
 
 
 def reinstall() -> None:
-    """Uninstalling keeps the data, the CA and the team's Secret."""
+    """Uninstall the release, and install it again.
+
+    Uninstalling and installing keeps the data, the CA and the team's Secret.
+    """
 
     def kept() -> object:
         return release.written(), release.secret("coord", "coord-ca"), release.secret("shop", "coord-shop")
@@ -33,7 +36,10 @@ def reinstall() -> None:
 
 
 def most_lost() -> None:
-    """Two empty members found no cluster. The manual's restore goes on with the data of the third."""
+    """Lose the data of a majority. The empty members must not found a cluster.
+
+    Two members lose their data at once, and wait. The manual's restore saves the data of the third.
+    """
     release.stop_program()
     written = release.written()
     delete(KUBECTL, "pvc/data-coord-{1,2} pod/coord-{1,2}")
@@ -46,7 +52,11 @@ def most_lost() -> None:
 
 
 def backups() -> None:
-    """Backups leave in both ways of the manual. With one and the CA, a new cluster serves the team's old Secret."""
+    """Save backups in both ways of the manual, and restore one.
+
+    One backup is taken by `kubectl exec`, and one by the CronJob. The namespace is deleted. The first backup and the CA
+    make a new cluster, which takes the team's old Secret.
+    """
     release.stop_program()
     written = release.written()
     _run_cron_job()
@@ -76,7 +86,11 @@ def _run_cron_job() -> None:
 
 
 def gone_back() -> None:
-    """All data volumes come back from snapshots. After the manual's steps, no revision is given out again."""
+    """Bring all data volumes back from snapshots.
+
+    All data volumes are rolled back to earlier copies. After the manual's steps, the revision is higher than ever
+    before.
+    """
     release.stop_program()
     written = release.written()
     claims = " ".join(f"data-{pod}" for pod in release.members())
@@ -107,7 +121,11 @@ def _revision() -> int:
 
 
 def all_lost() -> None:
-    """The pods wait, and their advice restores a backup. The value stays set, but does not restore it again."""
+    """Lose all data, twice.
+
+    All members lose their data, and wait. The command in the log restores a backup. After another loss they wait again,
+    though the value is still set.
+    """
     release.stop_program()
     written = release.written()
     release.as_root("snapshot save /backups/newest.snapshot")
@@ -124,7 +142,10 @@ def all_lost() -> None:
 
 
 def automatic_backup() -> None:
-    """The pod's advice restores a backup that the member has made by itself."""
+    """Restore an automatic backup.
+
+    All data is lost, and the command in the log restores a backup that a member has made by itself.
+    """
 
     def made() -> int:
         return pods.log_of("coord", "coord-0").count("backup.file.finished")

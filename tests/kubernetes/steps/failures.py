@@ -14,7 +14,11 @@ _UNSCHEDULABLE = "--set resources.requests.memory=64Gi"
 
 
 def failed_resize() -> None:
-    """The first Job has changed the members, and then the upgrade fails. A program keeps its lock."""
+    """Fail an upgrade after its first Job has changed the members.
+
+    Upgrades from 1 to 3 and from 5 to 3 fail after the members have changed, and are rolled back, once while a voter is
+    down. A program keeps its lock.
+    """
     release.start_anew()
     release.install("--set size=1")
     release.start_program()
@@ -36,7 +40,10 @@ def failed_resize() -> None:
 
 
 def mended_install() -> None:
-    """No pod of an installation finds a host. Later, a bad upgrade reaches two of three pods, and is rolled back."""
+    """Repair a failed installation, and an upgrade that has broken two of three pods.
+
+    An upgrade repairs an installation whose pods find no host. A rollback repairs a cluster without a quorum.
+    """
     release.start_anew()
     install = f"cd {manual.home()}; helm upgrade --install coord configs/chart -n coord -f values.yaml"
     refused(f"{install} {_UNSCHEDULABLE} --set size=5,jobTimeoutSeconds=5")
@@ -55,7 +62,11 @@ def mended_install() -> None:
 
 
 def removed_team() -> None:
-    """A team that leaves is out. Neither its namespace nor a Secret can block a rollback, or go to another release."""
+    """Remove teams, and roll back.
+
+    A disabled team's program loses its access. A rollback succeeds although a team's namespace is gone, and restores a
+    Secret's earlier content. A second release does not take that Secret.
+    """
     release.start_anew()
     pods.new_namespace("old")
     release.install("--set size=1,teams.old.namespace=old/,teams.old.secretNamespace=old")

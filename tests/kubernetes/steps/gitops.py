@@ -17,7 +17,11 @@ _OTHERS = {"billing": {"namespace": "billing/"}, "mail": {"namespace": "mail/"}}
 
 
 def rendered() -> None:
-    """kubectl applies all objects at once, hooks too. It deletes nothing, and cannot change a Job."""
+    """Use the chart as plain manifests. kubectl applies hooks too, deletes nothing, and cannot change a Job.
+
+    kubectl applies the rendered objects, at first in reverse order. A team comes and goes, and the size goes 3 → 1 → 3,
+    while a program keeps its lock. A lost CA is not replaced.
+    """
     release.start_anew()
     clean, apply, wait = manual.blocks("Apply the rendered manifests")[0].splitlines()
     with release.stranger_at_members():
@@ -48,7 +52,11 @@ def rendered() -> None:
 
 
 def synced() -> None:
-    """Argo CD installs, changes teams and resizes. It holds commits back while a pod is down, until it is told."""
+    """Manage the chart with Argo CD.
+
+    The real Argo CD installs the chart, and changes teams and sizes, also with server-side apply. While a pod is down,
+    it holds back a commit until the manual's command ends its sync.
+    """
     release.start_anew()
     with argo.running():
         argo.sync(size=1, teams=_SHOP)

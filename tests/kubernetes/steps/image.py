@@ -11,7 +11,10 @@ RANDOM_UID = 1000680000
 
 
 def image() -> None:
-    """Its default command runs a node, as its own user and as any other. It has `etcd`, `dns` and `render`."""
+    """Run the image without the chart.
+
+    The default command serves, also under a random uid. `etcd --version`, `coord render` and `coord dns` work.
+    """
     pods.new_namespace("image")
     for name, user in (("own", 0), ("random", RANDOM_UID)):
         pods.start("image", name, user=user)

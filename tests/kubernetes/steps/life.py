@@ -15,7 +15,11 @@ from tests.kubernetes.staging.hosts import ZONES
 
 
 def install() -> None:
-    """The image is the only value. A stranger never gets in."""
+    """Install the chart.
+
+    The image is the only value. The members are in three zones. A client without credentials tries each pod from before
+    its start, and never reads or writes.
+    """
     release.start_anew()
     with release.stranger_at_members():
         manual.run(*manual.blocks("Run coord on Kubernetes"))
@@ -26,7 +30,11 @@ def install() -> None:
 
 
 def team() -> None:
-    """A new value gives a Secret in another namespace. No member restarts for it."""
+    """Add a team by a new value. No member restarts for it.
+
+    A program in another namespace uses its Secret unchanged. It cannot write outside its prefix, or reach the members'
+    port. The Jobs' account can neither read nor change another Secret.
+    """
     before = _containers()
     manual.run(manual.blocks("Give a team access")[0].replace("kubectl create namespace shop", ""))
     release.start_program()
@@ -75,7 +83,10 @@ def _check_network_policy() -> None:
 
 
 def sizes() -> None:
-    """3 → 5 → 3 → 5. The second growth finds the volumes of removed members."""
+    """Change the size of the cluster. The second growth finds the volumes of removed members.
+
+    The size goes 3 → 5 → 3 → 5, without a restart of the first three.
+    """
     before = _containers()
     for size in (5, 3, 5):
         release.upgrade(f"--set size={size}")
@@ -85,7 +96,11 @@ def sizes() -> None:
 
 
 def scale() -> None:
-    """`kubectl scale` changes no member, and the pods say how to undo it. The value `size` still works afterwards."""
+    """Scale the StatefulSet by hand.
+
+    `kubectl scale` to 3 and to 6 changes none of five members. The command in the pods' logs undoes it. Then `size`
+    goes to 3.
+    """
     release.upgrade("--set size=5")
     for replicas, pod in ((3, "coord-0"), (6, "coord-5")):
         old_log = pods.log_of("coord", pod)
@@ -101,13 +116,17 @@ def scale() -> None:
 
 
 def upgrade() -> None:
+    """Give all members a new image."""
     release.upgrade(f"--set image={NEXT_IMAGE}")
     release.check()
     assert release.as_root("endpoint status --cluster").count("+next") == release.size()
 
 
 def drain() -> None:
-    """The leader's host is drained. While its pod has no place, the budget blocks a second drain."""
+    """Drain hosts.
+
+    The leader's host is drained. The PodDisruptionBudget blocks a second drain.
+    """
     hosts = {name: pod["spec"]["nodeName"] for name, pod in release.member_pods().items()}
     first = hosts.pop(release.leader())
     sh(f"kubectl cordon --selector=staged; kubectl drain {first} --timeout=2m")
@@ -120,9 +139,10 @@ def drain() -> None:
 
 
 def lost_host() -> None:
-    """Each member in turn leads, and falls silent while it stays in the Service. The last host never returns.
+    """Lose hosts, so that the program loses each of its connections, whichever members the Service has chosen.
 
-    So the program loses each of its connections, whichever members the Service has chosen for those.
+    Each member in turn leads, and its host falls silent for 20 s while it stays in the Service. The last host never
+    returns, and its Node and claims are deleted.
     """
     *returning, last = release.members()
     for pod in returning:
@@ -153,7 +173,10 @@ def _is_in_service(pod: str) -> bool:
 
 
 def lost_volume() -> None:
-    """The first pod has no special part. It rejoins, and its vote counts when the next one goes."""
+    """Lose volumes. The first pod has no special part: it rejoins, and its vote counts when the next one goes.
+
+    Two members lose their data, one after the other.
+    """
     for pod in ("coord-0", "coord-1"):
         delete(KUBECTL, f"pvc/data-{pod} pod/{pod}")
         release.check()

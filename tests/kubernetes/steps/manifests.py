@@ -12,6 +12,11 @@ _SIGNED = "-CA ca.crt -CAkey ca.key -addext basicConstraints=CA:FALSE -addext ex
 
 
 def plain_manifest() -> None:
+    """Move a cluster without TLS from its manifest to the chart.
+
+    A cluster from a manifest of an older release begins on that release's image. It takes the new image while a program
+    keeps its lock. It moves to the chart with its data, and then replaces a lost volume.
+    """
     release.start_anew()
     manual.run("""printf '%s\\n' 'endpoints = ["coord.coord.svc:7379"]' 'namespace = "shop/"' > profile.toml
         kubectl -n shop create secret generic old --from-file=profile.toml""")
@@ -19,7 +24,11 @@ def plain_manifest() -> None:
 
 
 def tls_manifest() -> None:
-    """The Secrets are as cert-manager writes them. A program goes on with its certificate."""
+    """Move a cluster with cert-manager's Secrets to the chart. A program goes on with its certificate.
+
+    A cluster from a manifest of an older release begins on that release's image. It takes the new image while a program
+    keeps its lock. It moves to the chart with its data, and then replaces a lost volume.
+    """
     release.start_anew()
     hosts = "coord.coord.svc", *(f"{pod}.coord-peers.coord.svc" for pod in release.names(3))
     manual.run(f"""{_NEW_KEY} -keyout ca.key -out ca.crt -subj /CN=coord-ca -addext keyUsage=keyCertSign

@@ -15,10 +15,20 @@ from . import templates
 
 
 def former_chart() -> None:
+    """Upgrade from the last chart.
+
+    A release of that chart is upgraded and rolled back with its objects and a program's lock. That chart also runs the
+    new image.
+    """
     _upgrade_from(TENTH)
 
 
 def older_chart() -> None:
+    """Upgrade from the chart before the last.
+
+    A release of that chart is upgraded and rolled back with its objects and a program's lock. That chart also runs the
+    new image.
+    """
     _upgrade_from(NINTH)
 
 
@@ -45,9 +55,10 @@ def _upgrade_from(commit: str) -> None:
 
 
 def dependency() -> None:
-    """A pod of the parent chart gets ready only with its team's Secret, and Helm waits for that pod.
+    """Install the chart as a dependency.
 
-    The parent brings the CA's Secret too, and the namespace has a quota on limits.cpu.
+    `helm install --wait` installs a parent chart whose pod needs a team's Secret to get ready. The parent brings the
+    CA's Secret, and the namespace has a quota on `limits.cpu`, for which only `resources` is set.
     """
     release.start_anew()
     # The cluster runs no controller of quotas, which would write this status.
@@ -72,7 +83,10 @@ def dependency() -> None:
 
 
 def one_member() -> None:
-    """A single member grows to three, and `helm rollback` shrinks it again. A program keeps its lock."""
+    """Grow a single member to three, and shrink it again.
+
+    The size goes from 1 to 3, and by `helm rollback` back to 1, while a program keeps its lock.
+    """
     release.start_anew()
     release.install("--set size=1")
     release.start_program()
@@ -85,7 +99,11 @@ def one_member() -> None:
 
 
 def guest() -> None:
-    """The installation and a team's program, under a real kubelet and containerd."""
+    """Run the chart under a real kubelet.
+
+    The installation and a team's program run under a real kubelet and containerd in qemu. All pods are on that one
+    node, and request less than by default.
+    """
     release.start_anew()
     with machine.booted():
         # The guest has one processor, and 3 GB.

@@ -13,7 +13,12 @@ _RENDER = "helm template coord configs/chart -n coord --set image=some --set tea
 
 
 def templates() -> None:
-    """They give the same text twice, and no Secret. Helm refuses bad values."""
+    """Check the rendered chart.
+
+    Rendering twice gives the same text, without a Secret. The schema refuses bad values. The PodMonitor selects the
+    members, and the PrometheusRule has the alerts. Labels reach the pods, and no name collides with those of `helm
+    create`.
+    """
     sh("helm lint --strict configs/chart --set image=some")
     assert sh(_RENDER) == sh(_RENDER)
     assert not {"Secret", "PodMonitor", "PrometheusRule"} & _objects("").keys()

@@ -15,7 +15,10 @@ _CA = f"{_NEW} -addext keyUsage=critical,keyCertSign,digitalSignature,keyEnciphe
 
 
 def own_ca() -> None:
-    """The issuer names no user. The pods have a uid as OpenShift gives it."""
+    """Install with a company's CA, and a uid as OpenShift gives it.
+
+    The installation has `caSecret` and a large `runAsUser`. A certificate from the CA's issuer cannot log in.
+    """
     release.start_anew()
     certificate = _write_secret("own")
     before = release.secret("coord", "own")
@@ -32,7 +35,11 @@ def own_ca() -> None:
 
 
 def renewed_ca() -> None:
-    """A new key stops nothing, whatever pods and volumes do. Both ways of the manual end a former CA."""
+    """Renew the CA, and end a former one in both ways of the manual.
+
+    The CA gets a new key. A program keeps its lock through that, a restart, a lost volume and the end of the former CA.
+    A new installation ends all trust in the last CA.
+    """
     release.start_anew()
     first = _write_secret("first")
     release.install("--set caSecret=own")
