@@ -227,13 +227,10 @@ def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, object, object
 
 
 def pytest_runtest_setup(item: pytest.Item) -> None:
-    """Import what coord's fixtures need, so that a missing library fails the test before any fixture runs."""
-    fixtures = getattr(item, "fixturenames", ())
-    with _naming_missing_libraries():
-        if "coord_node" in fixtures or "coord_cluster" in fixtures:
+    """Fail a test that uses coord's fixtures if a missing library has left the developer's cluster exposed."""
+    if {"coord_node", "coord_cluster"} & set(getattr(item, "fixturenames", ())):
+        with _naming_missing_libraries():
             import_module("coord.testing.isolation")
-        if "coord_cluster" in fixtures:
-            import_module("coord.testing.async_fixtures")
 
 
 # Other plugins also run async tests and fixtures, and in their auto modes they claim all of them. The following hooks
@@ -261,19 +258,28 @@ def pytest_fixture_setup(fixturedef: Any, request: Any) -> Generator[None, objec
         return (yield)
     if fixturedef.scope != "function":
         return (yield)
-    from coord.testing.async_fixtures import defer
-
     make = function = fixturedef.func
-    if ismethod(make) and isinstance(request.instance, type(make.__self__)):
-        make = make.__func__.__get__(request.instance)
-    deferred = defer(make, {name: request.getfixturevalue(name) for name in fixturedef.argnames})
-    if deferred is None:
-        return (yield)
-    fixturedef.func = lambda **_: deferred
+    try:
+        from coord.testing.async_fixtures import defer
+    except ImportError as error:
+        # Let the fixture raise the error, because pytest cannot set up a fixture again after this hook has raised.
+        fixturedef.func = partial(_fail_fixture, error)
+    else:
+        if ismethod(make) and isinstance(request.instance, type(make.__self__)):
+            make = make.__func__.__get__(request.instance)
+        deferred = defer(make, {name: request.getfixturevalue(name) for name in fixturedef.argnames})
+        if deferred is None:
+            return (yield)
+        fixturedef.func = lambda **_: deferred
     try:
         return (yield)
     finally:
         fixturedef.func = function
+
+
+def _fail_fixture(error: ImportError, /, **_: object) -> None:
+    with _naming_missing_libraries():
+        raise error
 
 
 @pytest.hookimpl(wrapper=True, tryfirst=True)
