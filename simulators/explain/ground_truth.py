@@ -158,8 +158,6 @@ class Truth:
                 self._begin(at_s, "full disk", member)
             case "repair disk":
                 self._end(at_s, _DISK, member)
-            case "installs":
-                self.facts.append(Fact("installed snapshot", (member,), at_s, at_s, details=action))
             case "put back":
                 self._begin(at_s, "rolled back", member)
             case "recovers":
@@ -208,6 +206,8 @@ class Truth:
         match action["what"]:
             case "boots":
                 self.facts.append(Fact("booted", (member,), at_s, at_s))
+            case "installs":
+                self.facts.append(Fact("installed snapshot", (member,), at_s, at_s, details=action))
             case "power cut" if action["size"] > 1:
                 self._begin(at_s, "power cut")
             case "commit" if self.find(["power cut"], None, inf, inf) and self._open(["running"]):

@@ -53,39 +53,74 @@ def test_the_first_election_after_an_outage_may_take_some_seconds():
     assert "no leader answered for 14.0 s" in why_lost(without_quorum(), 114, 2)
 
 
-@pytest.mark.parametrize(
-    ("found_s", "term", "host", "outage_s"),
-    [
-        pytest.param(None, 3, {"uptime_ms": 500}, 41, id="no term lies between"),
-        pytest.param(None, 4, {}, 41, id="a whole log shows that term 3 had no leader"),
-        pytest.param(None, 4, {"uptime_ms": 500}, 3, id="a power cut may hide a leader of term 3"),
-        pytest.param(120, 4, {}, 20, id="only a follower shows the leader of term 3"),
-    ],
-)
-def test_an_outage_is_counted_from_the_last_time_that_a_leader_may_have_served(found_s, term, host, outage_s):
+def without_leader():
+    """Return a cluster of three whose leader n2 has vanished with its log. n1 has not heard from it since 99 s."""
     story = Story(3)
     story.say(50, "n2", "raft.election.won", term=2)
-    story.say(50, "n1", "raft.leader.found", leader="b", term=2)
+    for name in ("n1", "n3"):
+        story.say(50, name, "raft.leader.found", leader="b", term=2)
     story.say(100, "n1", "raft.leader.lost", leader="b", reason=UNHEARD, term=2)
     story.say(100, "n1", "peer.link.failed", "n2", began=True)
-    if found_s:
-        story.say(found_s, "n3", "raft.leader.found", leader="b", term=3)
-    restart(story, 137, "n1", 136, **host)
     story.names.remove("n2")
     story.lose_log("n2")
-    assert f"no leader answered for {outage_s}.0 s" in why_lost(story, 140, term)
+    return story
 
 
-def test_a_start_in_a_later_term_shows_that_lines_about_a_leader_may_be_lost():
+@pytest.mark.parametrize(("lost_s", "outage_s"), [(100, 41), (130, 11), (139.5, None), (None, None)])
+def test_an_outage_is_counted_from_the_last_followers_loss_of_the_leader(lost_s, outage_s):
+    story = without_leader()
+    if lost_s:
+        story.say(lost_s, "n3", "raft.leader.lost", leader="b", reason=UNHEARD, term=2)
+    assert (f"no leader answered for {outage_s}.0 s" if outage_s else UNKNOWN) in why_lost(story, 140, 3)
+
+
+@pytest.mark.parametrize("damage", ["no log", "a cut end", "a gap", "a power cut"])
+def test_an_outage_is_no_cause_if_lost_lines_may_hide_a_later_leader(damage):
+    story = without_leader()
+    story.say(100, "n3", "raft.leader.lost", leader="b", reason=UNHEARD, term=2)
+    story.say(110, "n3", "wal.segment.rolled", term=2)
+    if damage == "no log":
+        story.lose_log("n3")
+    if damage == "a gap":
+        story.seq["n3"] += 1
+    elif damage == "a power cut":
+        restart(story, 139.5, "n3", 139, uptime_ms=200)
+    else:
+        story.names.remove("n3")
+    assert UNKNOWN in why_lost(story, 140, 4)
+
+
+def cut_off(has_gap):
+    """Return a cluster of three in which n1 is alone from 99 s on. A gap may hide that the other two have a leader."""
     story = Story(3)
-    story.say(50, "n1", "raft.leader.found", leader="b", term=2)
-    story.say(100, "n1", "raft.leader.lost", leader="b", reason=UNHEARD, term=2)
-    story.say(100, "n1", "peer.link.failed", "n2", began=True)
-    restart(story, 137, "n1", 136)
-    story.say(137, "n1", "raft.state.restored", term=3)
+    story.say(100, "n1", "raft.quorum.lost", heard=[])
+    story.say(100, "n1", "raft.leader.lost", leader="a", reason_code=ReasonCode.QUORUM_UNHEARD)
+    story.say(100, "n3", "raft.leader.lost", leader="a", reason=UNHEARD)
+    story.say(100, "n3", "raft.election.started", pre=True)
+    story.say(100.3, "n3", "raft.election.started", pre=True)
+    story.seq["n3"] += has_gap
+    story.say(110, "n3", "raft.leader.found", leader="a", term=3)
     story.names.remove("n2")
     story.lose_log("n2")
-    assert "no leader answered for 3.0 s" in why_lost(story, 140, 4)
+    return story
+
+
+@pytest.mark.parametrize("has_gap", [False, True])
+def test_a_lost_quorum_is_the_cause_only_as_far_as_the_logs_show_no_leader(has_gap):
+    story = cut_off(has_gap)
+    assert ("no leader answered for 11.0 s" in why_lost(story, 110, 3)) != has_gap
+    assert "quorum_lost" in story.kinds
+
+
+@pytest.mark.parametrize("has_gap", [False, True])
+def test_a_report_is_traced_to_a_lost_quorum_only_as_far_as_the_logs_show_no_leader(has_gap):
+    story = cut_off(has_gap)
+    story.say(110, "n1", "raft.election.won", term=3)
+    story.say(111, "n1", "client.session.lost", term=3, cause="unanswered", ago_ms=5000, **HOLDER)
+    story.go_on(200)
+    ((_, summary),) = told(story, "lock_lost")
+    assert ("The cluster had no quorum" in summary) != has_gap
+    assert "quorum_lost" in story.kinds
 
 
 @pytest.mark.parametrize(("client", "has_gap"), [("app", True), ("app", False), ("", True)])
@@ -99,21 +134,6 @@ def test_a_refusal_is_no_certain_cause_if_a_gap_may_hide_a_restore(client, has_g
     story.go_on(200)
     ((_, summary),) = told(story, "lock_lost")
     assert ("The renewals were refused" in summary) != (bool(client) and has_gap)
-
-
-@pytest.mark.parametrize(("has_earlier_leader", "outage_s"), [(True, 3), (False, 41)])
-def test_a_gap_hides_a_leader_only_if_a_term_is_known_to_be_skipped(has_earlier_leader, outage_s):
-    story = Story(3)
-    story.names = ["n1"]
-    story.lose_log("n2")
-    story.lose_log("n3")
-    if not has_earlier_leader:
-        story.lines.pop()
-    story.say(100, "n1", "raft.leader.lost", leader="b", reason=UNHEARD)
-    story.say(100, "n1", "peer.link.failed", "n2", began=True)
-    story.seq["n1"] += 1
-    story.go_on(137)
-    assert f"no leader answered for {outage_s}.0 s" in why_lost(story, 140, 4)
 
 
 @pytest.mark.parametrize(
@@ -203,13 +223,14 @@ def test_a_blackout_after_an_expiry_is_not_its_cause():
     assert UNKNOWN in summary
 
 
+@pytest.mark.parametrize("name", ["n1", "n2"])
 @pytest.mark.parametrize(("cut_s", "is_said"), [(97, True), (90, False)])
-def test_a_gap_shortly_before_the_election_may_hide_the_cause(cut_s, is_said):
+def test_a_gap_shortly_before_the_election_may_hide_the_cause(name, cut_s, is_said):
     story = Story()
-    story.say(cut_s - 0.1, "n1", "raft.peer.replicating")
-    story.seq["n1"] += 1
-    story.say(cut_s + 0.1, "n1", "raft.peer.replicating")
-    assert ("Log lines of n1 from that time are missing" in why_lost(story, 100, 2)) == is_said
+    story.say(cut_s - 0.1, name, "raft.peer.replicating")
+    story.seq[name] += 1
+    story.say(cut_s + 0.1, name, "raft.peer.replicating")
+    assert (f"Log lines of {name} from that time are missing" in why_lost(story, 100, 2)) == is_said
 
 
 @pytest.mark.parametrize(("alive_s", "is_blamed"), [(150, True), (158.5, False)])

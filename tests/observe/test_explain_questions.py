@@ -186,9 +186,10 @@ def test_two_breaks_by_one_client_are_one_entry_that_names_both():
     assert re.findall(r"broke the lock (\w)", summary) == ["a", "b"]
 
 
-def test_an_action_that_a_member_logs_again_after_a_crash_is_told_once():
+@pytest.mark.parametrize("known", [{}, {"ids_differ": True}])
+def test_an_action_that_a_member_logs_again_after_a_crash_is_told_once(known):
     replayed = "client.lease.revoked", {"user": "", "lease": "ff", "locks": ["a"], "awaited": []}
-    first = changed(replayed, client="tool", peer="10.0.0.2")
+    first = changed(replayed, client="tool", peer="10.0.0.2", **known)
     summaries, _ = explained(first, replayed, changed(replayed, lease="ee"))
     assert [one.partition(": ")[2] for one in summaries] == [
         "tool at 10.0.0.2 revoked the lease ff.",

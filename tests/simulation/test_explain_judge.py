@@ -23,7 +23,7 @@ from simulators.explain.damage import DAMAGES
 from simulators.explain.effects import faults_with_effect
 from simulators.explain.ground_truth import Truth
 from simulators.explain.judge import judge
-from simulators.explain.losses import cause_of, tells
+from simulators.explain.losses import cause_of, must_be_told, tells
 from simulators.explain.record import SUFFIX, Action, Run
 from simulators.explain.runs import play
 
@@ -273,6 +273,34 @@ def test_a_refusal_after_the_holder_gave_up_is_no_refused_renewal(gave_up_s: flo
     truth = Truth(actions)
     assert [cause_of(one, truth) for one in truth.find(["lost lock"], None, 0, 60)] == [cause]
     assert why_false(entry(loss(2), why=Why.REFUSED), actions) == why
+
+
+@pytest.mark.parametrize(
+    ("name", "restored_s", "is_demanded"),
+    [("holder2", 5, False), ("holder2", 7, False), ("holder2", 11, True), ("", 5, True), ("", 7, False)],
+)
+def test_a_restored_cluster_need_not_know_of_refusals(name: str, restored_s: float, is_demanded: bool) -> None:
+    expiry = lost(10, 2, "expiry", holder=(name, "10.1.0.2:4000"))
+    actions = [of_holder(0, "holder begins", 2), of_holder(6, "is refused", 2), did(restored_s, "restored"), expiry]
+    actions += [*(did(tick, "commit") for tick in range(60)), did(60, "end")]
+    truth = Truth(actions)
+    (fact,) = truth.find(["lost lock"], None, 0, 60)
+    assert (cause_of(fact, truth) == "refused renewals") == is_demanded
+    assert why_false(entry(loss(2, holder=None), why=Why.UNKNOWN), actions) == "its renewals were refused"
+
+
+@pytest.mark.parametrize(
+    ("member", "at_s", "index", "is_demanded"),
+    [("n1", 11, 5, False), ("n1", 11, 4, True), ("n2", 11, 5, True), ("n1", 13, 9, True)],
+)
+def test_an_entry_that_its_proposer_has_skipped_with_a_snapshot_need_not_be_told(
+    member: str, at_s: float, index: int, is_demanded: bool
+) -> None:
+    state = {"applied": 5, "term": 1, "leader": 1, "cluster": 1}
+    state |= dict.fromkeys(("is_ready", "is_at_quota", "has_alarm"), False)
+    actions = [did(0, "recovers", "n1", id=1, index=0), lost(10, 1, "revoke", index=5)]
+    actions += [did(at_s, "installs", member, index=index), did(12, "state", "n1", state=state), did(60, "end")]
+    assert bool(list(must_be_told(Truth(actions)))) == is_demanded
 
 
 @pytest.mark.parametrize(

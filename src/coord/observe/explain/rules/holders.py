@@ -21,6 +21,7 @@ from coord.observe.explain.facts import Actor, Facts, How, Loss, Why
 from coord.observe.explain.keys import key_of
 from coord.observe.explain.logs import Finding, Logs, runs
 from coord.observe.explain.rules.actions import AUDITED, KEYS_DELETED, REPORTED, loss_of_keys, was_renewed
+from coord.observe.explain.rules.leaderless import leaderless_spans
 from coord.observe.explain.rules.lease_causes import (
     Reason,
     last_ttl,
@@ -145,7 +146,8 @@ def expired_leases(logs: Logs, *, is_asked: bool = False) -> Iterator[Finding]:
     for closing in logs.named(CLOSED):
         for lease in closing.texts("leases"):
             closings[lease].append(closing)
-    reasons = {one: reason_of_expiry(logs, one, reports[one]) for one in expiries}
+    leaderless = leaderless_spans(logs) if expiries else []
+    reasons = {one: reason_of_expiry(logs, one, reports[one], leaderless) for one in expiries}
     for run, (cause, fault, refusal) in _by_cause(reasons, _ONE_CAUSE_S):
         closed = {one: _last_closing(logs, one, closings[one.text("lease")]) for one in run}
         facts = Facts(losses=_by_lease(_expired(one, reports[one], closed[one]) for one in run), cause=cause)
@@ -256,7 +258,9 @@ def reported_losses(logs: Logs) -> Iterator[Finding]:
     """
     seen = {event.text("lease") for event in logs.named(*EXPIRIES, *TAKEN)}
     reports = [one for one in logs.named(REPORTED) if one.text("lease") not in seen and is_loss(one)]
-    for run, (cause, fault, _) in _by_cause({one: reason_of_report(logs, one) for one in reports}, TOGETHER_S):
+    leaderless = leaderless_spans(logs) if reports else []
+    reasons = {one: reason_of_report(logs, one, leaderless) for one in reports}
+    for run, (cause, fault, _) in _by_cause(reasons, TOGETHER_S):
         losses = _by_lease(evolve(_loss(one, How.REPORT), report=one.text("reason")) for one in run)
         # The time of the loss comes from the client and is not verified, so do not let it date the incident before the
         # start of the logs.

@@ -15,8 +15,7 @@ from coord.observe.explain.event import DOWNTIME, STARTED, Event
 from coord.observe.explain.facts import NO_QUORUM, Cause, Why
 from coord.observe.explain.logs import Finding, Interval, Logs, joined
 from coord.observe.explain.rules.changes import RESTORED
-from coord.observe.explain.rules.leaderless import known_until_s
-from coord.observe.explain.rules.outages import LEADER_KNOWN, TIMEOUT_S, unheard_since_s
+from coord.observe.explain.rules.outages import LEADER_KNOWN, TIMEOUT_S
 
 _CLOCK_STARTED: Final = "lease.clock.started"
 _ELECTION_S: Final = 5.0
@@ -26,6 +25,8 @@ _QUEUED_S: Final = 1.0
 _COMMIT_S_MAX: Final = 60.0
 _REFUSALS_MAX: Final = 200
 """At most this many refused requests before a lease expiry are examined as its possible cause."""
+Spans = list[tuple[float, float]]
+"""The result of `leaderless_spans`: the periods in which the logs prove that no leader could serve."""
 
 
 class Reason(NamedTuple):
@@ -36,7 +37,7 @@ class Reason(NamedTuple):
     refusal: Event | None = None
 
 
-def reason_of_expiry(logs: Logs, expiry: Event, report: Event | None) -> Reason:
+def reason_of_expiry(logs: Logs, expiry: Event, report: Event | None, leaderless: Spans) -> Reason:
     """Return why a lease expired. `report` is what its holder has said about that, if anything."""
     said = report.text("cause") if report else ""
     refusal, is_certain = _refusal_of(logs, expiry)
@@ -52,10 +53,10 @@ def reason_of_expiry(logs: Logs, expiry: Event, report: Event | None) -> Reason:
         return Reason(Cause(why=Why.RESTORE), restore)
     since_s = silent_since_s(logs, expiry)
     faults = _faults_in(logs, since_s, expiry.at_s)
-    may_have_renewed, outage, outage_s = _outage_before(logs, expiry, faults)
+    may_have_renewed, outage, outage_s = _outage_before(logs, expiry, faults, leaderless)
     if outage is not None and not may_have_renewed:
-        return Reason(Cause(why=Why.OUTAGE, outage_s=outage_s, is_upper_bound=_is_upper_bound(outage)), outage)
-    if report and (lost_quorum := _lost_quorum_behind(logs, report)):
+        return Reason(Cause(why=Why.OUTAGE, outage_s=outage_s, is_upper_bound=_is_upper_bound(logs, outage)), outage)
+    if report and (lost_quorum := _lost_quorum_behind(logs, report, leaderless)):
         return Reason(Cause(why=Why.OUTAGE, detail=NO_QUORUM), lost_quorum)
     # A holder that reports `ended` has only found its lease gone, which does not say why.
     is_reported = said not in ("", "ended")
@@ -70,16 +71,16 @@ def reason_of_expiry(logs: Logs, expiry: Event, report: Event | None) -> Reason:
     return Reason(cause, change or outage, refusal)
 
 
-def reason_of_report(logs: Logs, report: Event) -> Reason:
+def reason_of_report(logs: Logs, report: Event, leaderless: Spans) -> Reason:
     """Return why a holder has lost its session, according to its report and the faults of that time."""
     said = report.text("cause")
     if said != "unanswered":
         return Reason(Cause(why=Why.REPORT, detail=said))
-    if lost_quorum := _lost_quorum_behind(logs, report):
+    if lost_quorum := _lost_quorum_behind(logs, report, leaderless):
         return Reason(Cause(why=Why.OUTAGE, detail=NO_QUORUM), lost_quorum)
     since_s, lost_s = last_ttl(report)
-    outages = _outages_in(logs, since_s, lost_s)
-    away = _intervals_of(outages) or _downtime_before_logs(logs, report)
+    outages = [one for one in _faults_in(logs, since_s, lost_s) if _is_outage(logs, one)]
+    away = _intervals_of(logs, outages, leaderless) or _downtime_before_logs(logs, report)
     # As for an expired lease, the outage is blamed only if it lasted at least half of the TTL. A shorter one cannot
     # have cost the session by itself.
     if _held_for_s(away, since_s, lost_s) >= report.number("ttl_s") / 2 > 0:
@@ -99,9 +100,18 @@ def _has_lasted(logs: Logs, fault: Finding, until_s: float) -> bool:
     return any(one.at_s >= until_s - _ELECTION_S for one in fault.events) or logs.would_show_end(fault, until_s)
 
 
-def _is_upper_bound(fault: Finding) -> bool:
-    """Return whether a fault is counted from a process's last "still alive" timestamp, which precedes its death."""
-    return any(one.name == DOWNTIME for one in fault.events)
+def _is_upper_bound(logs: Logs, fault: Finding) -> bool:
+    """Return whether an outage is counted from a process's last "still alive" timestamp, which precedes its death."""
+    return _is_outage(logs, fault) and any(one.name == DOWNTIME for one in fault.events)
+
+
+def _is_outage(logs: Logs, fault: Finding) -> bool:
+    """Return whether a fault by itself made the whole cluster unavailable.
+
+    Besides a lost quorum, that is any fault of all voters, because a single-member cluster gets no `quorum_lost`
+    finding.
+    """
+    return fault.kind == "quorum_lost" or fault.away >= logs.voters(fault.began_s)
 
 
 def _members_of(faults: list[Finding]) -> tuple[str, ...]:
@@ -109,24 +119,28 @@ def _members_of(faults: list[Finding]) -> tuple[str, ...]:
     return tuple(sorted({name for one in faults if one.kind != "unknown" for name in one.away}))
 
 
-def _outage_before(logs: Logs, expiry: Event, faults: list[Finding]) -> tuple[bool, Finding | None, float]:
+def _outage_before(
+    logs: Logs, expiry: Event, faults: list[Finding], leaderless: Spans
+) -> tuple[bool, Finding | None, float]:
     """Find an outage that may have cost the lease. Return whether that is in doubt, the fault, and its length.
 
     Leases do not age during a cluster outage. But a client that reaches no leader for half of its TTL may give up its
-    session, so an outage that long is taken as the cause. That is in doubt if a leader has served since, or if the
+    session, so an outage that long is taken as the cause. That is in doubt if the outage is not known to have lasted
+    until the lease's last countdown, because another leader may have served in between. It is also in doubt if the
     length is only an upper bound, and the real outage may have been shorter than half of the TTL.
     """
     since_s = silent_since_s(logs, expiry)
     half_s = (expiry.number("ttl_s") or expiry.seconds("silent_ms")) / 2
 
     def may_have_renewed(fault: Finding, ended_s: float, outage_s: float) -> bool:
-        return _was_led_since(logs, ended_s, expiry) or (_is_upper_bound(fault) and outage_s - ALIVE_S < half_s)
+        return ended_s < since_s - _QUEUED_S or (_is_upper_bound(logs, fault) and outage_s - ALIVE_S < half_s)
 
     outages = [
-        (may_have_renewed(one, interval.ended_s, outage_s), one, outage_s)
+        (may_have_renewed(one, ended_s, outage_s), one, outage_s)
         for one in faults
         for interval in one.intervals
-        if interval.began_s <= since_s + half_s and (outage_s := _outage_s(logs, one, interval, expiry)) >= half_s
+        for began_s, ended_s in _unserved(logs, one, interval, expiry, leaderless)
+        if began_s <= since_s + half_s and (outage_s := ended_s - began_s) >= half_s
     ]
     return min(outages, key=lambda one: (one[0], one[1].kind != "quorum_lost"), default=(False, None, 0.0))
 
@@ -134,9 +148,13 @@ def _outage_before(logs: Logs, expiry: Event, faults: list[Finding]) -> tuple[bo
 def _lacking_lines(logs: Logs, faults: list[Finding], since_s: float, expiry: Event) -> tuple[str, ...]:
     """Return the voters whose logs do not cover the lease's countdown, and so could hide its cause."""
     leader = expiry.node
-    names = [name for name in logs.voters(since_s) - {leader} if not logs.has_logged(name, 0, since_s)]
     # The cause of an inherited lease's expiry can be what led to the election, such as a restore.
     first_s = since_s - _ELECTION_S if _is_inherited(expiry) else since_s
+    names = [
+        name
+        for name in logs.voters(since_s) - {leader}
+        if not logs.has_logged(name, 0, since_s) or not _has_no_gap(logs, name, first_s, expiry.at_s)
+    ]
     if (
         not logs.coverage.has_no_gap(leader, first_s, expiry.at_s)
         or (_is_inherited(expiry) and not logs.coverage.is_whole(leader, since_s - 1, expiry.at_s))
@@ -167,52 +185,40 @@ def silent_since_s(logs: Logs, expiry: Event) -> float:
     return min(since_s, next((one.at_s for one in starts if one.term == expiry.term), since_s))
 
 
-def _outage_s(logs: Logs, fault: Finding, interval: Interval, expiry: Event) -> float:
-    """Return for how long this `interval` of a fault left the cluster unable to renew the expired lease."""
+def _unserved(logs: Logs, fault: Finding, interval: Interval, expiry: Event, leaderless: Spans) -> list[Interval]:
+    """Return the periods in which this `interval` of a fault left the cluster unable to renew the expired lease."""
     since_s = silent_since_s(logs, expiry)
     began_s, ended_s = interval
     # If the lease's last countdown began well after this fault ended, the lease survived the fault, which is then not
     # the cause of its expiry. Allow some slack, because a renewal that was queued in a socket is counted just after the
     # fault ends.
     if since_s > ended_s + (_ELECTION_S if _is_inherited(expiry) else _QUEUED_S):
-        return 0
+        return []
     # The expiry was committed, so the cluster still had a quorum then. The real outage only came afterwards.
-    if fault.kind == "quorum_lost" and _is_upper_bound(fault) and expiry.at_s < ended_s:
-        return 0
+    if fault.kind == "quorum_lost" and _is_upper_bound(logs, fault) and expiry.at_s < ended_s:
+        return []
     if fault.kind == "quorum_lost" or (fault.kind == "member_paused" and fault.away >= logs.voters(since_s)):
-        return min(ended_s, expiry.at_s) - began_s
+        return _proven(logs, fault, Interval(began_s, min(ended_s, expiry.at_s)), leaderless)
     terms = {one.term for one in fault.events + fault.elections if one.name in LEADER_KNOWN}
     if _is_inherited(expiry) and expiry.term in terms:
-        # A long fault of one member can span several leaders, each of which served lease renewals.
-        began_s = max(began_s, _last_led_s(logs, expiry, since_s))
-        return (min(since_s, ended_s + TIMEOUT_S) if fault.is_repeated else since_s) - began_s
+        until_s = min(since_s, ended_s + TIMEOUT_S) if fault.is_repeated else since_s
+        return _proven(logs, fault, Interval(began_s, until_s), leaderless)
     # If the leader itself stalled, its expiry event has the total duration of its stalls.
-    return min(expiry.seconds("stalled_ms"), ended_s - began_s) if expiry.node in fault.away else 0
+    stalled_s = expiry.seconds("stalled_ms") if expiry.node in fault.away else 0
+    ended_s = min(ended_s, expiry.at_s)
+    return [Interval(max(began_s, ended_s - stalled_s), ended_s)]
 
 
-def _was_led_since(logs: Logs, ended_s: float, expiry: Event) -> bool:
-    """Return whether an earlier leader has served between the end of an outage and the lease's last countdown."""
-    known = logs.named(*LEADER_KNOWN, since_s=ended_s, until_s=silent_since_s(logs, expiry) - _QUEUED_S)
-    return any(one.term < expiry.term for one in known)
+def _proven(logs: Logs, fault: Finding, period: Interval, leaderless: Spans) -> list[Interval]:
+    """Return the parts of a fault's `period` that count as an outage.
 
-
-def _last_led_s(logs: Logs, expiry: Event, since_s: float) -> float:
-    """Return the last time at which a leader may have served, before the one under which the lease expired."""
-    earlier = [one for one in logs.named(*LEADER_KNOWN, until_s=since_s) if one.term < expiry.term]
-    elected_s = earlier[-1].at_s if earlier else -inf
-    # A leader is not lost when it is elected, but when its last follower stops hearing from it.
-    losses = logs.named("raft.leader.lost", since_s=elected_s, until_s=since_s)
-    led_s = max([elected_s, *map(unheard_since_s, losses)])
-    # A killed process can lose its last lines without leaving a gap. Its successor then starts in a later term.
-    starts = logs.named("raft.state.restored", since_s=elected_s, until_s=since_s)
-    terms = [one.term for one in earlier[-1:]] + [one.term for one in starts if one.node == expiry.node]
-    is_whole = all(term <= terms[0] for term in terms)
-    is_whole &= not earlier or known_until_s(logs, expiry.node, elected_s) >= since_s
-    if is_whole or (earlier and earlier[-1].term + 1 == expiry.term):
-        return led_s
-    # The terms in between may have had a leader whose lines are lost, for example in a power cut. The cluster is
-    # known to have had no leader only since the new leader's last restart, or since the last gap in its log.
-    return max(led_s, logs.coverage.run_at(expiry.node, since_s)[0], logs.coverage.ran_since(expiry.node, since_s))
+    That no line shows a leader proves nothing, because its lines may be lost. So only the time counts in which half of
+    the voters are known to have been down or without a leader. A period that is given as an upper bound counts whole.
+    """
+    if _is_upper_bound(logs, fault):
+        return [period]
+    parts = (Interval(max(period.began_s, began_s), min(period.ended_s, ended_s)) for began_s, ended_s in leaderless)
+    return [one for one in parts if one.began_s < one.ended_s]
 
 
 def _follows_gap(logs: Logs, faults: list[Finding], expiry: Event) -> bool:
@@ -253,18 +259,8 @@ def _may_have_left(logs: Logs, refusal: Event, expiry: Event) -> bool:
     return is_hidden or _restore_before(logs, expiry) is not None
 
 
-def _outages_in(logs: Logs, since_s: float, until_s: float) -> list[Finding]:
-    """Return the faults in this period that made the whole cluster unavailable.
-
-    Besides a lost quorum, that is any fault of all voters, because a single-member cluster gets no `quorum_lost`
-    finding.
-    """
-    faults = _faults_in(logs, since_s, until_s)
-    return [one for one in faults if one.kind == "quorum_lost" or one.away >= logs.voters(one.began_s)]
-
-
-def _intervals_of(faults: list[Finding]) -> list[Interval]:
-    return [interval for one in faults for interval in one.intervals]
+def _intervals_of(logs: Logs, faults: list[Finding], leaderless: Spans) -> list[Interval]:
+    return [part for one in faults for interval in one.intervals for part in _proven(logs, one, interval, leaderless)]
 
 
 def _held_for_s(intervals: list[Interval], since_s: float, until_s: float) -> float:
@@ -326,10 +322,12 @@ def _refusals_before(logs: Logs, expiry: Event, since_s: float) -> list[Event]:
 
 def _would_show_changes(logs: Logs, since_s: float, until_s: float) -> bool:
     """Return whether every voter's log covers this period. Only the member that a client asks logs its change."""
-    return all(
-        name in logs.nodes and logs.coverage.has_no_gap(name, min(since_s, logs.coverage.last_s(name)), until_s)
-        for name in logs.voters(since_s)
-    )
+    return all(_has_no_gap(logs, name, since_s, until_s) for name in logs.voters(since_s))
+
+
+def _has_no_gap(logs: Logs, name: str, since_s: float, until_s: float) -> bool:
+    """Return whether a member's log lacks no line of this period. The log of a dead member may end before it."""
+    return name in logs.nodes and logs.coverage.has_no_gap(name, min(since_s, logs.coverage.last_s(name)), until_s)
 
 
 def _may_end_session(refusal: Event, expiry: Event) -> bool:
@@ -348,7 +346,7 @@ def last_ttl(report: Event) -> Interval:
     return Interval(lost_s - report.number("ttl_s"), lost_s)
 
 
-def _lost_quorum_behind(logs: Logs, report: Event) -> Finding | None:
+def _lost_quorum_behind(logs: Logs, report: Event, leaderless: Spans) -> Finding | None:
     """Return the lost quorum that explains a client's report of unanswered renewals, if there is one.
 
     The quorum must have been lost for half of the TTL. A shorter outage cannot have cost the session by itself.
@@ -356,7 +354,11 @@ def _lost_quorum_behind(logs: Logs, report: Event) -> Finding | None:
     since_s, lost_s = last_ttl(report)
     faults = _faults_in(logs, since_s, lost_s) if report.text("cause") == "unanswered" else []
     lost = [one for one in faults if one.kind == "quorum_lost" and one.ended_s >= since_s]
-    return lost[0] if lost and _held_for_s(_intervals_of(lost), since_s, lost_s) >= (lost_s - since_s) / 2 else None
+    return (
+        lost[0]
+        if lost and _held_for_s(_intervals_of(logs, lost, leaderless), since_s, lost_s) >= (lost_s - since_s) / 2
+        else None
+    )
 
 
 def _downtime_before_logs(logs: Logs, report: Event) -> list[Interval]:
