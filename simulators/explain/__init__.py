@@ -65,13 +65,15 @@ died without a fault, it must say that the cause is unknown, and may not point t
 must also count the other expiries. Compactions and changes of quotas must be among the changes. In each of these cases,
 the answer may lack what follows the colon:
 
-- the member that proposed the entry ended before it had applied it: everything.
+- the member that proposed the entry ended before it had applied it, or skipped it with a snapshot: everything.
 - the cluster version stores no holders, and the holder is a client of etcd or began during the faults: a delete or a
   revoke, which counts as the holder's own.
 - the actor got no answer from that entry: the actor's name and address.
 - a lease that was granted during the faults expires without a refusal: the cause.
 - the holder gave up before its first refusal, or an outage of half a TTL comes between its last refusal and the expiry:
   the refusals.
+- a restore comes between the last refusal and the expiry, or a client of coord held the lease during a restore: the
+  refusals.
 - a holder gave up its session, and revoked the lease before it expired: everything, because its report may not arrive.
 
 A fault had an effect if it cost data, a link, a leader or a member's readiness. A failed start is an effect too, as is

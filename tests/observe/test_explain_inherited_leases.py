@@ -90,6 +90,24 @@ def test_an_outage_is_no_cause_if_lost_lines_may_hide_a_later_leader(damage):
     assert UNKNOWN in why_lost(story, 140, 4)
 
 
+@pytest.mark.parametrize(("term", "is_blamed"), [(1, True), (2, False)])
+def test_a_process_that_has_left_only_its_first_lines_may_have_served(term, is_blamed):
+    story = Story(1)
+    story.say(100, "n1", "node.shutdown.started", reason="SIGTERM")
+    story.say(100, "n1", "node.shutdown.finished")
+    story.start(101, "n1", boot=2)
+    del story.lines[-2:]
+    story.start(120, "n1", boot=3)
+    story.lines.pop()
+    story.lines[-1]["term"] = term
+    story.seq["n1"] -= 1
+    story.say(120.1, "n1", "raft.election.won", term=3)
+    story.say(120.1, "n1", "node.service.ready", term=3)
+    story.say(124.1, "n1", "lease.holder.expired", term=3, silent_ms=4000, counted_from="election", **HOLDER)
+    ((_, summary),) = told(story, "lock_lost")
+    assert ("no leader answered for 20" in summary) == is_blamed
+
+
 def cut_off(has_gap):
     """Return a cluster of three in which n1 is alone from 99 s on. A gap may hide that the other two have a leader."""
     story = Story(3)

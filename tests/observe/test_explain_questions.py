@@ -197,6 +197,16 @@ def test_an_action_that_a_member_logs_again_after_a_crash_is_told_once(known):
     ]
 
 
+@pytest.mark.parametrize(
+    ("before", "known", "is_told"),
+    [(["lost"], {}, False), (["lost"], {"peer": "10.0.0.2"}, True), (["lost", "regained"], {}, True)],
+)
+def test_an_action_that_a_rolled_back_member_may_log_again_is_not_given_that_time(before, known, is_told):
+    revoked = "client.lease.revoked", {"user": "", "lease": "ff", "locks": ["a"], "awaited": [], **known}
+    summaries, _ = explained(*((f"node.past.{word}", {}) for word in before), revoked)
+    assert any("revoked the lease ff" in one for one in summaries) == is_told
+
+
 def test_an_order_names_a_member_as_the_commands_do():
     order = {"operation": "member_remove", "asked": [str([0xC60E61EE47788EFD])], "outcome": "done"}
     _, explainer = explained(("client.order.ended", order))

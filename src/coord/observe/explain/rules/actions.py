@@ -52,14 +52,22 @@ def without_replays(events: list[Event]) -> list[Event]:
     """Return the events without the duplicate action lines that a member logs when it replays its log.
 
     A member that has crashed may not know that it had already applied its last entries. It logs their actions again,
-    but without the names and addresses of the clients, which it no longer knows.
+    but without the names and addresses of the clients, which it no longer knows. A member whose disk was rolled back
+    does the same for writes of any age until it is accepted again. Such a line would give a wrong time, so it is
+    dropped even if the first line is missing.
     """
     seen = set()
+    rolled_back = set()
     kept = []
     for event in events:
-        if event.name == AUDITED or is_action(event.name):
+        member = event.node, event.text("cluster")
+        if event.name == "node.past.lost":
+            rolled_back.add(member)
+        elif event.name == "node.past.regained":
+            rolled_back.discard(member)
+        elif event.name == AUDITED or is_action(event.name):
             fields = str([field for field in event.line.items() if field[0] not in _LOST_IN_REPLAY])
-            if fields in seen and not event.text("peer"):
+            if (fields in seen or member in rolled_back) and not event.text("peer"):
                 continue
             seen.add(fields)
         kept.append(event)

@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from math import inf
 from typing import Final, NamedTuple
 
-from coord.observe.explain.event import DOWNTIME
+from coord.observe.explain.event import DOWNTIME, STARTED
 from coord.observe.explain.logs import Finding, Logs
 from coord.observe.explain.rules.downtimes import GONE, STALLS, has_booted
 from coord.observe.explain.rules.outages import LEADER_KNOWN, PROMPT_S, TIMEOUT_S, unheard_since_s
@@ -77,6 +77,17 @@ def _has_no_process(finding: Finding) -> bool:
     return finding.is_down or (finding.kind in ("start_failed", "disk_lost") and bool(finding.away))
 
 
+def _untold_run_s(logs: Logs, name: str, since_s: float, until_s: float) -> float:
+    """Return from when a member may have served in a period in which its log shows only starts, or infinity.
+
+    A killed process can lose all but its first lines. The member then comes back in a term that its log does not show.
+    """
+    own = logs.events_of(name, since_s, until_s)
+    starts = [one.at_s for one in own if one.name == STARTED]
+    terms = {one.term for one in own if one.term}
+    return starts[0] if len(starts) > 1 and len(terms) > 1 else inf
+
+
 def known_down(logs: Logs, finding: Finding) -> Iterator[Absence]:
     """Yield the periods within a finding in which its member provably was not running.
 
@@ -93,6 +104,7 @@ def known_down(logs: Logs, finding: Finding) -> Iterator[Absence]:
     later = logs.named("raft.state.restored", since_s=began_s - PROMPT_S, until_s=finding.ended_s)
     later += logs.named(*LEADER_KNOWN, since_s=began_s + 1, until_s=finding.ended_s)
     ended_s = min([finding.ended_s, *(one.at_s for one in later if one.node == name)])
+    ended_s = min(ended_s, _untold_run_s(logs, name, began_s, ended_s))
     # Start at the first event that shows the fault. Before that, the member's links were only silent, so it may still
     # have been running behind a partition.
     signs_s = (one.at_s - (one.seconds() if one.name in STALLS else 0) for one in finding.events)
