@@ -198,12 +198,19 @@ def test_an_action_that_a_member_logs_again_after_a_crash_is_told_once(known):
 
 
 @pytest.mark.parametrize(
-    ("before", "known", "is_told"),
-    [(["lost"], {}, False), (["lost"], {"peer": "10.0.0.2"}, True), (["lost", "regained"], {}, True)],
+    ("order", "known", "is_told"),
+    [
+        ("node.past.lost revoke", {}, False),
+        ("revoke node.past.regained", {}, False),
+        ("node.past.lost revoke node.past.regained", {"peer": "10.0.0.2"}, True),
+        ("node.past.lost node.past.regained revoke", {}, True),
+        ("revoke node.past.lost node.past.regained", {}, True),
+        ("revoke node.identity.loaded node.past.regained", {}, True),
+    ],
 )
-def test_an_action_that_a_rolled_back_member_may_log_again_is_not_given_that_time(before, known, is_told):
+def test_an_action_that_a_rolled_back_member_may_log_again_is_not_given_that_time(order, known, is_told):
     revoked = "client.lease.revoked", {"user": "", "lease": "ff", "locks": ["a"], "awaited": [], **known}
-    summaries, _ = explained(*((f"node.past.{word}", {}) for word in before), revoked)
+    summaries, _ = explained(*(revoked if name == "revoke" else (name, {}) for name in order.split()))
     assert any("revoked the lease ff" in one for one in summaries) == is_told
 
 
