@@ -108,6 +108,28 @@ def test_a_process_that_has_left_only_its_first_lines_may_have_served(term, is_b
     assert ("no leader answered for 20" in summary) == is_blamed
 
 
+@pytest.mark.parametrize(
+    ("name", "stalled_ms", "says"),
+    [("n1", 2500, "answered for 2.5 s"), ("n1", 3500, "answered for 3.0 s"), ("n1", 0, UNKNOWN), ("n2", 2500, UNKNOWN)],
+)
+def test_a_leaders_own_stall_counts_as_far_as_both_its_line_and_the_expiry_show_it(name, stalled_ms, says):
+    story = Story(3)
+    story.say(103, name, "loop.wake.delayed", ms=3000, cause="processor")
+    story.say(
+        107, "n1", "lease.holder.expired", silent_ms=7000, stalled_ms=stalled_ms, counted_from="renewal", **HOLDER
+    )
+    story.go_on(200)
+    ((_, summary),) = told(story, "lock_lost")
+    assert says in summary
+
+
+@pytest.mark.parametrize(("size", "says"), [(1, "no leader answered for at most 11.0 s"), (3, UNKNOWN)])
+def test_a_members_downtime_bounds_an_outage_only_if_it_is_the_only_voter(size, says):
+    story = Story(size)
+    restart(story, 160, "n1", 150)
+    assert says in why_lost(story, 161, 2)
+
+
 def cut_off(has_gap):
     """Return a cluster of three in which n1 is alone from 99 s on. A gap may hide that the other two have a leader."""
     story = Story(3)
