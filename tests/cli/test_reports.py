@@ -36,7 +36,7 @@ OTHERS = {
     "reset-root", "require", "unregister", "init", "invite", "join", "leave",
     "restore", "revert", "revoke", "revoke-permission", "revoke-role", "save", "serve", "txn", "update", "version",
     "watch", "dns", "render", "renumber", "put-back", "set", "close", "apply", "work", "member", "prepare",
-    "unblock", "delay-stop", "fetch",
+    "unblock", "delay-stop", "fetch", "increment",
 }  # fmt: skip
 """The last words of the commands that change something, go on running, or print a fixed text."""
 

@@ -12,6 +12,6 @@ import coord
 def test_type_checkers_and_programs_get_the_same_names() -> None:
     imports = [node for node in ast.walk(ast.parse(inspect.getsource(coord))) if isinstance(node, ast.ImportFrom)]
     exported = {alias.name: node.module for node in imports for alias in node.names if alias.asname == alias.name}
-    assert sorted(exported) == sorted([*coord.__all__, "errors", "__version__"])
+    assert sorted(exported) == sorted([*coord.__all__, "api_types", "errors", "__version__"])
     for name, module in exported.items():
         assert getattr(coord, name) is getattr(import_module(module), name)
