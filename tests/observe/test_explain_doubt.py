@@ -185,6 +185,12 @@ def test_the_difference_of_two_clocks_is_what_most_moments_show(
     assert _likeliest(found) == (agree, support, difference_s)
 
 
+@pytest.mark.parametrize(("is_sure", "verdict"), [(True, (True, 2, 0)), (False, (False, 0, 0))])
+def test_links_that_coincide_by_chance_do_not_show_that_clocks_agree(is_sure: bool, verdict: Any) -> None:
+    found: list[Any] = [(10.4, "there", True), (10.4, "back", True), (0.2, "there", is_sure), (0.3, "back", False)]
+    assert _likeliest(found) == verdict
+
+
 def test_two_exact_moments_set_a_clock_better_than_many_rough_ones() -> None:
     differences = {("n1", "n2"): [100.0] * 2, ("n2", "n3"): [50.0] * 2, ("n1", "n3"): [150.2, 150.4, 150.6]}
     offsets = _offsets({pair: [(by_s, n, True) for n, by_s in enumerate(many)] for pair, many in differences.items()})

@@ -140,6 +140,24 @@ def test_a_boot_number_that_a_rolled_back_disk_repeats_is_no_jump(member: int) -
     }
 
 
+@pytest.mark.parametrize("sign", ["linked again after it was gone", "refused for its boot number"])
+def test_a_repeated_boot_number_is_no_jump_although_the_earlier_process_has_left_no_line(sign: str) -> None:
+    scene = Scene()
+    scene.end(2)
+    first = len(scene.lines)
+    scene.start(2)
+    scene.end(2, has_proxy=sign.startswith("refused"))
+    end = len(scene.lines)
+    scene.boots[2] = 1
+    scene.start(2)
+    if sign.startswith("refused"):
+        scene.say(2, "peer.link.refused", member=1, name="n1", code="old-boot", reason="rolled back")
+    scene.end(2)
+    scene.start(2)
+    kept = [one for place, one in enumerate(scene.lines) if one["node"] != "n2" or not first <= place < end]
+    assert told(kept)[2] == []
+
+
 def test_a_copy_of_a_running_member_is_no_jump() -> None:
     scene = Scene(1)
     original = scene.running[1]

@@ -78,6 +78,10 @@ def _likeliest(found: list[tuple[float, Hashable, bool]]) -> tuple[bool, int, fl
         support = 1
     if agreeing > max(near, 1) and abs(difference) >= _NEAR_S:
         return False, support, difference
+    if agreeing > 1 and not any(is_sure for one, _, is_sure in found if abs(one) < _NEAR_S):
+        # A link that is opened again can by chance have the timestamp of an earlier link on a clock that is ahead. Such
+        # pairs do not refute sure ones, so leave the decision to a third node.
+        return False, 0, 0.0
     return near > 1, near, 0.0
 
 
@@ -97,6 +101,32 @@ def _densest(found: list[tuple[float, Hashable, bool]], within_s: float) -> tupl
     first, end = max(runs, key=lambda run: (run[1] - run[0], sure[run[1]] - sure[run[0]], -abs(seconds[run[0]])))
     moments = {moment for _, moment, _ in found[first:end] if sure[first] < sure[end]}
     return len(moments), end - first, seconds[(first + end) // 2]
+
+
+def _repeated_boots(events: Sequence[Event]) -> Iterator[tuple[str, float]]:
+    """Yield each member id and boot number that more than one process has had.
+
+    A rolled-back disk also loses its saved events, so the earlier process may be known only from the logs of others.
+    """
+    started_s: dict[tuple[str, float], float] = {}
+    running: dict[str, tuple[str, float]] = {}
+    linked: dict[tuple[str, str], float] = {}
+    gone: set[tuple[str, str, float]] = set()
+    for event in events:
+        member = event.text("member")
+        boot = event.number("boot")
+        if event.name == "node.identity.loaded":
+            running[event.node] = member, boot
+            if started_s.setdefault((member, boot), event.logged_s) != event.logged_s:
+                yield member, boot
+        elif event.name == "peer.link.refused" and event.text("code") == "old-boot" and event.node in running:
+            yield running[event.node]
+        elif event.name == "peer.process.gone" and (event.node, member) in linked:
+            gone.add((event.node, member, linked[event.node, member]))
+        elif event.name in LINK_UP:
+            linked[event.node, member] = boot
+            if (event.node, member, boot) in gone:
+                yield member, boot
 
 
 class _Partners:
@@ -123,7 +153,6 @@ class _Partners:
         ids: dict[str, str] = {}
         gone_s: dict[tuple[str, str], float] = {}
         links: set[Hashable] = set()
-        linked_starts: dict[tuple[str, float], set[Event]] = defaultdict(set)
         for event in events:
             node = event.node
             at_s = event.logged_s
@@ -137,7 +166,6 @@ class _Partners:
                 since_s = gone_s.get((node, self.other(event)), -inf)
                 if (start := starts.get(node)) and coverage.ran_until(node, start.logged_s) >= at_s:
                     self._process[event] = (ids[node], start.number("boot"))
-                    linked_starts[self._process[event]].add(start)
                     since_s = start.logged_s
                 link = node, since_s, event.name, event.text("member"), event.number("boot")
                 if link not in links and coverage.ran_until(node, since_s) >= at_s:
@@ -145,7 +173,7 @@ class _Partners:
                 links.add(link)
         # A process on a rolled-back or copied disk repeats a boot number. The other members cannot tell it from the
         # earlier process with that number, so its first link would be paired with a link from another time.
-        repeated = {process for process, found in linked_starts.items() if len(found) > 1}
+        repeated = set(_repeated_boots(events))
         self._first_links = {
             one
             for one in self._first_links
