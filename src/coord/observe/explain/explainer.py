@@ -26,6 +26,7 @@ from coord.observe.explain.old_texts import translated
 from coord.observe.explain.present import Present, present_faults
 from coord.observe.explain.questions import ABOUT_NAMES, LATER_CHANGE, Question, is_short_stall
 from coord.observe.explain.repeats import with_repeats_joined
+from coord.observe.explain.replays import without_replays
 from coord.observe.explain.rules import (
     actions,
     alarms,
@@ -238,7 +239,7 @@ class Explainer:
         events = [event for pool in self._pools.values() for event in pool.values()]
         events.sort(key=lambda event: (event.logged_s, event.node, event.seq))
         yield
-        events = actions.without_replays(events)
+        events = without_replays(events)
         runs: list[Run] = []
         for numbering in self._nodes.values():
             yield

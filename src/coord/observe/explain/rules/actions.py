@@ -13,7 +13,7 @@ from typing import Final
 from attrs import evolve
 
 from coord.observe.event_spec import LIST_ITEMS_SHOWN
-from coord.observe.explain.event import STARTED, Event, level_of, listed, show_second
+from coord.observe.explain.event import Event, level_of, listed, show_second
 from coord.observe.explain.evidence import own_fields
 from coord.observe.explain.facts import Actor, Facts, How, Loss
 from coord.observe.explain.logs import Finding, Logs, runs
@@ -30,9 +30,6 @@ _RANGES_MAX: Final = 10
 """One entry names at most this many different ranges."""
 _SUBJECT_FIELDS: Final = ("prefix", "users", "of_role", "keys", "asked")
 _ACTOR_FIELDS: Final = frozenset({"client", "user", "peer"})
-_PAST_LOST: Final = "node.past.lost"
-_PAST_REGAINED: Final = "node.past.regained"
-_LOST_IN_REPLAY: Final = frozenset({"client", "peer", "ids_differ", "ts", "seq", "term", "role"})
 _MEMBER_ID: Final = re.compile(r"\b[0-9]{12,20}\b")
 """Matches a member id in decimal, which is how `client.order.*` lines log it. The report converts it to hexadecimal, as
 all commands show it."""
@@ -48,40 +45,6 @@ def is_action(event: str) -> bool:
     This goes by the prefix of the name, so that it also works for events that only a newer release knows.
     """
     return event.startswith("client.") and event not in _NO_ACTIONS
-
-
-def without_replays(events: list[Event]) -> list[Event]:
-    """Return the events without the duplicate action lines that a member logs when it replays its log.
-
-    A member that has crashed may not know that it had already applied its last entries. It logs their actions again,
-    but without the names and addresses of the clients, which it no longer knows. A member whose disk was rolled back
-    does the same for writes of any age until it is accepted again. Such a line would give a wrong time, so it is
-    dropped even if the first line is missing.
-    """
-    seen = set()
-    # The lines at both ends of a member's return count, because either may be missing.
-    returning = {*_between(events, _PAST_LOST, _PAST_REGAINED), *_between(reversed(events), _PAST_REGAINED, _PAST_LOST)}
-    kept = []
-    for event in events:
-        if event.name == AUDITED or is_action(event.name):
-            fields = str([field for field in event.line.items() if field[0] not in _LOST_IN_REPLAY])
-            if (fields in seen or event in returning) and not event.text("peer"):
-                continue
-            seen.add(fields)
-        kept.append(event)
-    return kept
-
-
-def _between(events: Iterable[Event], first: str, last: str) -> Iterator[Event]:
-    """Yield each node's events from one named `first` up to one named `last`, or up to the start of a process."""
-    nodes = set()
-    for event in events:
-        if event.name == first:
-            nodes.add(event.node)
-        elif event.name in (last, STARTED):
-            nodes.discard(event.node)
-        elif event.node in nodes:
-            yield event
 
 
 def who_of(event: Event) -> str:
