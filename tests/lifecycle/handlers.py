@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import itertools
+import re
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -43,6 +45,16 @@ INVOICES = """
 
     supervisor.job("invoices", invoice, cron="0 {} * * *", at_most_once=True)
 """
+FASTER_REPORT = """
+    def report_faster(run):
+        print(f"faster report of {run.id}", flush=True)
+        report(run)
+
+    supervisor.job("report", report_faster, every="7s")
+"""
+"""It logs its runs, because an id does not tell the schedule: every 70 s, a period of each begins at the same time."""
+FIRST_MONDAY_S = 4 * 24 * 3600
+"""The Unix time from which periods are counted."""
 
 
 def fork(shop: Shop) -> None:
@@ -80,15 +92,26 @@ def schedule(shop: Shop) -> None:
     with no_repeated_report(shop), no_failed_work(shop):
         deploy(shop, JOB, JOB + INVOICES.format((hour - 3) % 24))
         shop.wait_until(lambda: invoices(shop) == 1, "the daily job has run")
-        began_at = time.time()
-        before = set(shop.sql("SELECT period FROM reports"))
-        with deployed(shop, JOB, JOB.replace("10s", "7s") + INVOICES.format((hour - 2) % 24)):
+        missed_at = wait_for_firing_without_counterpart()
+        with deployed(shop, JOB, FASTER_REPORT + INVOICES.format((hour - 2) % 24)):
             shop.settle()
-            periods = set(shop.sql("SELECT period FROM reports")) - before
+    periods = [period for host in shop.hosts for period in re.findall(r"faster report of (\S+Z)", host.worker.log)]
     starts = [datetime.fromisoformat(period).timestamp() for period in periods]
-    assert any(start % 10 for start in starts), "the new schedule has not begun"
-    assert all(start >= began_at for start in starts if start % 10), "the new schedule has begun in the past"
+    assert starts, "the new schedule has not begun"
+    assert all((start - missed_at) % 7 == 0 for start in starts), f"the new workers keep the old schedule: {periods}"
+    assert min(starts) > missed_at, f"the new schedule has begun in the past: {periods}"
     assert invoices(shop) == 1, "the daily job has run again"
+
+
+def wait_for_firing_without_counterpart() -> int:
+    """Wait until a period of 7 s begins more than 3.5 s away from any period of 10 s, and return that time.
+
+    A deploy that follows must not run this period. It might have to run one that stands for a period of 10 s.
+    """
+    seconds = itertools.count(int(time.time()) + 1)
+    start = next(second for second in seconds if (second - FIRST_MONDAY_S) % 7 == 0 and second % 10 in (4, 5, 6))
+    time.sleep(max(start - time.time(), 0))
+    return start
 
 
 def invoices(shop: Shop) -> int:
