@@ -50,8 +50,8 @@ def watches(shop: Shop) -> None:
 def connections(shop: Shop) -> None:
     """Allow the shop no further connection.
 
-    A worker restarts meanwhile. Users notice nothing. The other workers go on while the new one waits for a session or
-    a connection.
+    A worker restarts meanwhile. The other workers go on while the new one waits for a connection. Orders get status 503
+    from a web server whose connection to the leader has neither a lease nor a watch, which a failover can cause.
     """
     at_limit(shop, "connections", 1)
 
