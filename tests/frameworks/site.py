@@ -135,6 +135,16 @@ class Site(ExitStack):
         yield
         self._start_nodes(self.nodes)
 
+    def close_gate(self) -> None:
+        """Keep the functions of `work.py` from ending, except the async one."""
+        (self.notes / "closed gate").touch()
+
+    def open_gate(self) -> None:
+        (self.notes / "closed gate").unlink()
+
+    def waiters(self, lock: str) -> int:
+        return sum(found.waiter_count for found in self.client.locks(lock).locks)
+
     def noted(self, name: str, event: str) -> list[int]:
         """Return the process of each `begin` or `end` that `work.py` has noted."""
         return [int(line.split()[1]) for line in self._lines(name) if line.startswith(event)]
@@ -143,11 +153,36 @@ class Site(ExitStack):
         path = self.notes / name
         return path.read_text().splitlines() if path.exists() else []
 
+    def meet_holder(self, name: str, start: Callable[[], object], is_kept_out: Callable[[], object]) -> None:
+        """Start the work `name` twice, and keep the first call at the gate until its lock has kept the second out.
+
+        Load alone does not make two processes meet, because a server may give all of it to one. Here a process that
+        runs one call at a time is busy, so the second call must go to another.
+        """
+        before = len(self.noted(name, "begin"))
+
+        def begun() -> int:
+            return len(self.noted(name, "begin")) - before
+
+        self.close_gate()
+        start()
+        self.wait_until(begun, "the first call has the lock")
+        start()
+        self.wait_until(lambda: is_kept_out() or begun() > 1, "the second call meets the lock")
+        assert begun() == 1, "two calls have the lock at once"
+        self.open_gate()
+
+    def check_hand_over(self, send: Callable[[], object]) -> None:
+        """Send invoice 8 twice. Check that the second call waits in another process, and then gets its turn."""
+        self.meet_holder("invoice8", send, lambda: self.waiters("invoice/8"))
+        self.wait_until(lambda: len(self.noted("invoice8", "end")) == 2, "both calls end")
+        self.check_turns("invoice8", 2)
+        assert len(set(self.noted("invoice8", "begin"))) == 2, "one process did all the work, so the step shows nothing"
+
     def check_turns(self, name: str, acknowledged: int) -> None:
         """Check that the holders have never overlapped, and that each acknowledged update is there."""
         holders = self.noted(name, "begin")
         assert self._lines(name) == [f"{event} {pid}" for pid in holders for event in ("begin", "end")], "an overlap"
         count = int((self.notes / f"{name}.count").read_text())
         assert count == acknowledged, f"{acknowledged} updates were acknowledged, and {count} are there"
-        assert len(set(holders)) > 1, "one process did all the work, so the step shows nothing"
         print(f"   {name}: {count} turns in {len(set(holders))} processes")

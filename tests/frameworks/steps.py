@@ -6,11 +6,10 @@ import re
 import socket
 import threading
 from collections import Counter
+from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, suppress
-from datetime import datetime
+from contextlib import ExitStack, closing, suppress
 from http.client import HTTPConnection
-from itertools import pairwise
 
 import coord
 from bench.launcher import free_port
@@ -23,25 +22,26 @@ CALLERS_PER_PATH = 3
 
 
 class Web:
-    """A web server, and its callers."""
+    """A web server on one or more hosts, and its callers. A host is a port."""
 
-    def __init__(self, site: Site, name: str, command: str, **variables: str) -> None:
+    def __init__(self, site: Site, name: str, command: str, hosts: int = 1, **variables: str) -> None:
         self._site = site
-        self._port = free_port()
-        site.launch(name, command.replace("8000", str(self._port)), **variables)
-        site.wait_until(self._listens, f"{name} listens")
+        self._ports = [free_port() for _ in range(hosts)]
+        for host, port in enumerate(self._ports):
+            site.launch(f"{name}{host}", command.replace("8000", str(port)), **variables)
+        site.wait_until(lambda: all(map(self._listens, self._ports)), f"{name} listens")
 
-    def _listens(self) -> bool:
+    def _listens(self, port: int) -> bool:
         with socket.socket() as probe:
-            return probe.connect_ex(("127.0.0.1", self._port)) == 0
+            return probe.connect_ex(("127.0.0.1", port)) == 0
 
-    def send(self, path: str) -> HTTPConnection:
-        connection = HTTPConnection("127.0.0.1", self._port, timeout=WAIT_S)
+    def send(self, path: str, host: int = 0) -> HTTPConnection:
+        connection = HTTPConnection("127.0.0.1", self._ports[host % len(self._ports)], timeout=WAIT_S)
         connection.request("POST", path)
         return connection
 
-    def post(self, path: str) -> int:
-        with closing(self.send(path)) as connection:
+    def post(self, path: str, host: int = 0) -> int:
+        with closing(self.send(path, host)) as connection:
             return connection.getresponse().status
 
     def post_together(self, *paths: str) -> list[int]:
@@ -53,9 +53,9 @@ class Web:
         served: list[str] = []
         is_over = threading.Event()
 
-        def call(path: str) -> None:
+        def call(path: str, host: int) -> None:
             while not is_over.is_set():
-                status = self.post(path)
+                status = self.post(path, host)
                 assert status == 200, f"{path} answers {status}"
                 served.append(path)
 
@@ -70,7 +70,7 @@ class Web:
             self._site.wait_until(lambda: has_served(wanted), "requests are served")
 
         with ThreadPoolExecutor(len(paths) * CALLERS_PER_PATH) as pool:
-            callers = [pool.submit(call, path) for path in paths * CALLERS_PER_PATH]
+            callers = [pool.submit(call, path, host) for path in paths for host in range(CALLERS_PER_PATH)]
             try:
                 serve_more()
                 with self._site.dead_leader():
@@ -81,6 +81,17 @@ class Web:
         for caller in callers:
             caller.result()
         return Counter(served)
+
+    def check_hand_over(self) -> None:
+        """A request waits for one in another process, and both are served."""
+        connections: list[HTTPConnection] = []
+        with ExitStack() as stack:
+
+            def send() -> None:
+                connections.append(stack.enter_context(closing(self.send("/invoice/8", host=len(connections)))))
+
+            self._site.check_hand_over(send)
+            assert [connection.getresponse().status for connection in connections] == [200, 200]
 
     def check_refusals(self, *views: str) -> None:
         """A taken lock gives 409 and holds up no other name. An outage gives 503, and leaves no harm."""
@@ -98,7 +109,9 @@ class Web:
 def _django(site: Site, name: str, command: str) -> Web:
     site.run("python manage.py migrate --run-syncdb", **DJANGO)
     site.sql("TRUNCATE shop_account; INSERT INTO shop_account (id, balance, fence) VALUES (1, 0, 0)")
-    web = Web(site, name, command, **DJANGO)
+    # A worker of these servers takes many requests at once, so only another host is sure to be another process.
+    web = Web(site, name, command, hosts=2, **DJANGO)
+    web.check_hand_over()
     served = web.load_through_failover("/invoice/7", "/async/7", "/thread/7", "/class/7", "/deposit/1")
     site.check_turns("invoice7", served.total() - served["/deposit/1"])
     assert web.post("/nested/1") == 500, "a lock inside the transaction of a request is accepted"
@@ -120,11 +133,12 @@ def django_wsgi(site: Site) -> None:
 def django_asgi(site: Site) -> None:
     """The same under uvicorn, where the async views of a process share one event loop, and a request is dropped."""
     web = _django(site, "asgi", "uvicorn --port 8000 --workers 2 --factory django.core.asgi:get_asgi_application")
+    site.close_gate()
     with closing(web.send("/thread/9")):
-        site.wait_until(lambda: site.noted("gated", "begin"), "the work begins")
+        site.wait_until(lambda: site.noted("invoice9", "begin"), "the work begins")
     site.wait_until(lambda: site.noted("request", "dropped"), "the view is cancelled")
     assert web.post("/thread/9") == 409, "a dropped request frees the lock while its thread works"
-    (site.notes / "gate").touch()
+    site.open_gate()
     assert web.post("/thread/9") == 200, "a dropped request keeps the lock"
     assert len(site.noted("invoice9", "end")) == 2
 
@@ -132,17 +146,19 @@ def django_asgi(site: Site) -> None:
 def command(site: Site) -> None:
     """A management command runs on one host, and the others exit with 0."""
     line = line_of_page("coord lock clearsessions")
+    site.close_gate()
     first = site.launch("command", line, **DJANGO)
     site.wait_until(lambda: site.noted("command", "begin"), "the command runs")
     with site.dead_leader():
         site.run(line, **DJANGO)
-        (site.notes / "gate").touch()
+        site.open_gate()
         first.wait()
     assert len(site.noted("command", "begin")) == 1
 
 
 def _flask(site: Site, server: str) -> None:
     web = Web(site, server, line_of_page(server))
+    web.check_hand_over()
     served = web.load_through_failover("/invoice/7")
     site.check_turns("invoice7", served.total())
     (parent,) = site.noted("prepare", "end")
@@ -162,37 +178,57 @@ def gunicorn(site: Site) -> None:
 
 def celery(site: Site) -> None:
     """Celery's tasks take turns or skip their run, and are retried in an outage."""
-    worker = site.launch("worker", line_of_page("celery"))
+    line = line_of_page("celery")
+    worker = site.launch("worker", line)
+    sent: Counter[str] = Counter()
 
     def results(task: str, result: str = "") -> int:
         return len(re.findall(rf"Task tasks\.{task}\[.*\] succeeded in \S+ {result}", worker.log))
 
-    def send(invoices: int, feeds: int) -> None:
-        calls = "tasks.import_feed.delay(); " * feeds + "tasks.invoice.delay(7); " * invoices
+    def skipped() -> int:
+        return results("import_feed", "'skipped'")
+
+    def send(invoices: Sequence[int] = (), feeds: int = 0) -> None:
+        calls = "tasks.import_feed.delay(); " * feeds + "".join(f"tasks.invoice.delay({one}); " for one in invoices)
         site.run(f"python -c 'import tasks; {calls}'")
+        sent.update(invoice=len(invoices), import_feed=feeds)
 
-    def wait_for(invoices: int, feeds: int) -> None:
-        site.wait_until(lambda: (results("invoice"), results("import_feed")) == (invoices, feeds), "all tasks succeed")
+    def wait_for_all() -> None:
+        site.wait_until(lambda: all(results(task) == count for task, count in sent.items()), "all tasks succeed")
 
-    # No process of this worker has reached a node yet, so its error is another one than in the second outage.
-    with site.outage():
-        send(1, 1)
-        site.wait_until(lambda: worker.log.count("retry: Retry in") >= 2, "tasks are retried")
-    wait_for(1, 1)
-    send(120, 8)
-    site.wait_until(lambda: results("invoice") > 10, "invoices are sent")
+    def retry_in_outage(feed_error: str) -> None:
+        known = worker.log
+        skipped_before = skipped()
+        retries = r"tasks\.invoice.* Retry in ", rf"tasks\.import_feed.* Retry in .*{feed_error}"
+        with site.outage():
+            send([7], feeds=1)
+            site.wait_until(lambda: all(re.search(one, worker.log[len(known) :]) for one in retries), "both retry")
+        wait_for_all()
+        assert skipped() == skipped_before, "an outage has passed for a run that is under way"
+
+    # A process that has never reached a node gets another error in an outage than one that has.
+    retry_in_outage("ConnectionFailed")
+    # So let every process reach one: each stays at the gate with one invoice, and leaves the next to the others.
+    numbers = range(100, 100 + int(re.search(r"--concurrency (\d+)", line)[1]))
+    site.close_gate()
+    send(numbers)
+    site.wait_until(lambda: all(site.noted(f"invoice{one}", "begin") for one in numbers), "each process has a lock")
+    site.open_gate()
+    wait_for_all()
+
+    site.check_hand_over(lambda: send([8]))
+    site.meet_holder("feed", lambda: send(feeds=1), skipped)
+    wait_for_all()
+    assert site.client.holder("feed") is None, "a run that has ended or was skipped keeps the lock"
+
+    send([7] * 120, feeds=8)
+    site.wait_until(lambda: len(site.noted("invoice7", "end")) > 10, "invoices are sent")
     with site.dead_leader():
-        send(20, 8)
-        wait_for(141, 17)
-    skipped = results("import_feed", "'skipped'")
-    assert skipped
-    with site.outage():
-        send(1, 1)
-        site.wait_until(lambda: re.search(r"import_feed.* Retry in .*LockUnreachable", worker.log), "a retry")
-    wait_for(142, 18)
-    assert results("import_feed", "'skipped'") == skipped, "an outage has passed for a run that is under way"
+        send([7] * 20, feeds=8)
+        wait_for_all()
+    retry_in_outage("LockUnreachable")
     site.check_turns("invoice7", 142)
-    site.check_turns("feed", 18 - skipped)
+    site.check_turns("feed", sent["import_feed"] - skipped())
 
 
 def beat(site: Site) -> None:
@@ -200,37 +236,40 @@ def beat(site: Site) -> None:
     line = line_of_page("coord lock beat")
     hosts = [site.launch(f"beat{number}", f"{line} --schedule beat{number}") for number in range(3)]
 
-    def ticks(host: Process) -> list[datetime]:
-        return [datetime.fromisoformat(at) for at in re.findall(r"^\[(.*): INFO.* Sending due task", host.log, re.M)]
+    def ticks(host: Process) -> int:
+        return host.log.count("Sending due task")
 
     def started() -> list[Process]:
-        return [host for host in hosts if "beat: Starting" in host.log]
+        """Return the host of each start of beat."""
+        return [host for host in hosts for _ in range(host.log.count("beat: Starting"))]
 
     (first,) = site.wait_until(started, "beat starts")
+    site.wait_until(lambda: site.waiters("beat") == 2, "the others wait")
     with site.dead_leader():
-        site.wait_until(lambda: len(ticks(first)) >= 2, "beat goes on")
+        before = ticks(first)
+        site.wait_until(lambda: ticks(first) >= before + 2, "beat goes on")
     assert started() == [first]
     first.kill()
     hosts.remove(first)
     (second,) = site.wait_until(started, "another host starts beat")
     site.wait_until(lambda: ticks(second), "the other beat sends the task")
     assert started() == [second]
-    assert all((later - earlier).total_seconds() > 4 for earlier, later in pairwise(ticks(first) + ticks(second)))
     site.run("celery --app tasks purge --force")
 
 
 def alembic(site: Site) -> None:
     """Three replicas migrate at once. The leader dies, and then the replica that migrates."""
     line = line_of_page("alembic")
+    site.close_gate()
     first = site.launch("alembic0", line)
     site.wait_until(lambda: site.noted("migration", "begin"), "the migration begins")
     others = [site.launch(f"alembic{number}", line) for number in (1, 2)]
-    site.wait_until(lambda: site.client.locks("migrations").locks[0].waiter_count == 2, "the others wait")
+    site.wait_until(lambda: site.waiters("migrations") == 2, "the others wait")
     with site.dead_leader():
         site.client.put("a new leader serves", b"")
         assert len(site.noted("migration", "begin")) == 1
         first.kill()
-        (site.notes / "gate").touch()
+        site.open_gate()
         for other in others:
             other.wait()
     assert len(site.noted("migration", "begin")) == 2

@@ -7,8 +7,6 @@ from contextlib import contextmanager
 from pathlib import Path
 
 WORK_S = 0.03
-GATED_INVOICE = 9
-"""The first call for this invoice waits at the gate."""
 
 
 def note(name, event):
@@ -29,8 +27,7 @@ def counted(name):
 
 def send_invoice(number):
     with counted(f"invoice{number}"):
-        if number == GATED_INVOICE and not Path("notes", "gated").exists():
-            wait_at_gate("gated")
+        pass_gate()
         time.sleep(WORK_S)
 
 
@@ -41,6 +38,7 @@ async def send_invoice_async(number):
 
 def import_feed():
     with counted("feed"):
+        pass_gate()
         time.sleep(10 * WORK_S)
 
 
@@ -49,8 +47,12 @@ def prepare():
 
 
 def wait_at_gate(name):
-    """Go on only when the step allows it, so that its faults meet work that is under way."""
     note(name, "begin")
-    while not Path("notes", "gate").exists():
-        time.sleep(WORK_S)
+    pass_gate()
     note(name, "end")
+
+
+def pass_gate():
+    """Wait while the step keeps the gate closed, so that its faults and other callers meet work that is under way."""
+    while Path("notes", "closed gate").exists():
+        time.sleep(WORK_S)
