@@ -2,11 +2,13 @@
 
 Each manual comes from the history with the tests of its examples, because those know what the programs need and print.
 The helpers of those tests are today's, because they import coord's internal modules.
+So are the steps of `make frameworks`, which take their programs from the earlier page.
 """
 
 from __future__ import annotations
 
 import argparse
+import re
 import shutil
 import subprocess
 import sys
@@ -21,7 +23,7 @@ RELEASES = list(EARLIER)[list(EARLIER).index("0.6") :]
 SUBJECTS = "examples fastapi fences jobs metrics migrate queues testing tutorial tutorial_service workers"
 TESTS = [f"tests/docs/test_{subject}.py" for subject in SUBJECTS.split()]
 """The tests that run a manual's Python programs."""
-FRAMEWORKS = "tests/frameworks"
+FRAMEWORKS = "docs/frameworks.md"
 REWORDED = {
     "Error: a period is ": "Error: a period must be ",
     r"--every 2d.*--cron\.": r"--every 2d.*--cron instead\.",
@@ -34,7 +36,7 @@ Only explanations belong here. Words that a manual tells scripts to look for mus
 
 def files_of(commit: str) -> list[str]:
     """Return the paths of a release's manual and of its tests."""
-    paths = "README.md", "docs", "examples", *TESTS, FRAMEWORKS
+    paths = "README.md", "docs", "examples", *TESTS
     return subprocess.check_output([*GIT, "ls-tree", "-r", "--name-only", commit, *paths], text=True).splitlines()
 
 
@@ -57,7 +59,7 @@ def lay_out(commit: str, directory: Path) -> list[str]:
         shutil.copytree(ROOT / name, directory / name)
     for name in ("build", "pyproject.toml", "src"):
         (directory / name).symlink_to(ROOT / name)
-    tests = subprocess.check_output([*GIT, "ls-tree", "--name-only", commit, *TESTS, FRAMEWORKS], text=True).split()
+    tests = subprocess.check_output([*GIT, "ls-tree", "--name-only", commit, *TESTS], text=True).split()
     files = files_of(commit)
     archive = subprocess.check_output([*GIT, "archive", commit, *files])
     subprocess.run(["tar", "-x", "-f", "-", "-C", directory], input=archive, check=True)
@@ -66,16 +68,23 @@ def lay_out(commit: str, directory: Path) -> list[str]:
     return tests
 
 
+def add_later_recipes(page: Path) -> None:
+    """Append the files of today's page on frameworks that an earlier one lacks, because today's steps import them."""
+    text = page.read_text(encoding="utf-8")
+    today = re.findall(r"^(```python\n(# \S+\n).*?^```\n)", (ROOT / FRAMEWORKS).read_text("utf-8"), re.M | re.S)
+    page.write_text("\n".join([text, *(block for block, name in today if name not in text)]), encoding="utf-8")
+
+
 def passes(release: str) -> bool:
     print(f"== the manual of {release}", flush=True)
     with TemporaryDirectory(prefix="coord-manual-") as directory:
         Path(directory).chmod(0o755)  # for the database's user
         tests = lay_out(EARLIER[release], Path(directory))
         # The nightly tests repeat the same programs with a team's profile.
-        commands = [["pytest", "-q", "-m", "not nightly", *(test for test in tests if test != FRAMEWORKS)]]
-        if FRAMEWORKS in tests:
-            commands.append(["tests.frameworks.run"])
-        statuses = [subprocess.call([sys.executable, "-m", *command], cwd=directory) for command in commands]
+        statuses = [subprocess.call([sys.executable, "-m", "pytest", "-q", "-m", "not nightly", *tests], cwd=directory)]
+        if (page := Path(directory, FRAMEWORKS)).exists():
+            add_later_recipes(page)
+            statuses.append(subprocess.call([sys.executable, "-m", "tests.frameworks.run"], cwd=directory))
     return not any(statuses)
 
 
