@@ -214,28 +214,33 @@ def test_an_action_that_a_rolled_back_member_may_log_again_is_not_given_that_tim
     assert any("revoked the lease ff" in one for one in summaries) == is_told
 
 
+FIRST, RESTART = (("node.identity.loaded", {"boot": boot}) for boot in (1, 2))
+FOUND = "raft.leader.found", {}
+
+
 @pytest.mark.parametrize(
-    ("boot", "leader", "later_s", "known", "is_told"),
+    ("before", "leader", "later_s", "known", "is_told"),
     [
-        (2, "raft.leader.found", 0.9, {}, False),
-        (2, "raft.election.won", 0.9, {}, False),
-        (2, "raft.election.started", 9, {}, False),
-        (2, "raft.leader.found", 1.1, {}, True),
-        (2, "raft.election.won", 1.1, {}, True),
-        (2, "raft.leader.found", 0.9, {"peer": "10.0.0.2"}, True),
-        (1, "raft.leader.found", 0.9, {}, True),
+        ([RESTART], "raft.leader.found", 0.9, {}, False),
+        ([RESTART], "raft.election.won", 0.9, {}, False),
+        ([FIRST, FOUND, RESTART], "raft.leader.found", 0.9, {}, False),
+        ([], "raft.leader.found", 0.9, {}, False),
+        ([changed(FOUND, seq=70)], "raft.leader.found", 0.9, {}, False),
+        ([RESTART], "raft.leader.found", 1.1, {}, True),
+        ([RESTART], "raft.leader.found", 0.9, {"peer": "10.0.0.2"}, True),
+        ([RESTART, FOUND], "raft.leader.found", 0.9, {}, True),
+        ([FIRST], "raft.leader.found", 0.9, {}, True),
     ],
 )
-def test_an_action_of_an_earlier_process_is_not_given_the_time_of_the_restart(boot, leader, later_s, known, is_told):
+def test_an_action_of_an_earlier_process_is_not_given_the_time_of_the_restart(before, leader, later_s, known, is_told):
     fields = {"user": "", "lease": "ff", "locks": ["a"], "awaited": [], "ts": show_time(1e9 + 5 + later_s), **known}
-    found = leader, {"ts": show_time(1e9 + 5)}
-    summaries, _ = explained(("node.identity.loaded", {"boot": boot}), found, ("client.lease.revoked", fields))
+    summaries, _ = explained(*before, (leader, {"ts": show_time(1e9 + 5)}), ("client.lease.revoked", fields))
     assert any("revoked the lease ff" in one for one in summaries) == is_told
 
 
 def test_a_warning_about_clients_is_not_taken_for_a_replayed_action():
     failed = "client.request.failed", {"level": "error", "error": "broken"}
-    _, explainer = explained(("node.identity.loaded", {"boot": 2}), failed, failed)
+    _, explainer = explained(RESTART, FOUND, failed, failed)
     assert any("client.request.failed 2 times" in one.summary for one in explainer.incidents())
 
 

@@ -7,7 +7,6 @@ longer knows. Such a line would give a wrong time, so it is dropped even if the 
 
 from __future__ import annotations
 
-from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from math import inf
 from typing import Final
@@ -45,14 +44,22 @@ def without_replays(events: list[Event]) -> list[Event]:
 
 
 def _after_restarts(events: Iterable[Event]) -> Iterator[Event]:
-    """Yield the events that a restarted member logs until it has had the time to catch up with a leader."""
-    until_s: dict[str, float] = defaultdict(lambda: -inf)
+    """Yield the events that a process logs just after it has found its first leader, unless it is a member's first.
+
+    If the start of a process is missing, the first leader that its log shows may have been its first.
+    """
+    seqs: dict[str, int] = {}
+    until_s: dict[str, float] = {}
     for event in events:
-        if event.name == STARTED:
-            until_s[event.node] = inf if event.number("boot") > 1 else -inf
+        node = event.node
+        if event.name == STARTED or event.seq < seqs.get(node, 0):
+            until_s.pop(node, None)
+        seqs[node] = event.seq
+        if event.name == STARTED and event.number("boot") == 1:
+            until_s[node] = -inf
         elif event.name in LEADER_KNOWN:
-            until_s[event.node] = min(until_s[event.node], event.logged_s + _CATCH_UP_S)
-        elif event.logged_s < until_s[event.node]:
+            until_s.setdefault(node, event.logged_s + _CATCH_UP_S)
+        elif event.logged_s < until_s.get(node, -inf):
             yield event
 
 
