@@ -148,6 +148,29 @@ def test_a_restart_within_one_tick_of_the_clock_is_over() -> None:
     assert [(one.kind, one.ended_s) for one in read(story.lines)[0]] == [("member_died", 1010)]
 
 
+def test_a_death_is_not_dated_by_the_next_shutdown_if_the_line_of_its_return_is_lost() -> None:
+    story = Story(1)
+    story.go_on(9)
+    story.start(10, "n1", boot=2)
+    story.lines.pop()
+    story.say(50, "n1", "node.shutdown.started", reason="SIGTERM")
+    story.start(51, "n1", boot=3)
+    told = [(one.kind, round(one.began_s)) for one in read(story.lines)[0]]
+    assert told == [("member_died", 1010), ("member_restarted", 1050)]
+
+
+@pytest.mark.parametrize(("missing", "term"), [(0, 1), (1, 0)])
+def test_a_process_that_was_stopped_before_it_served_was_not_back(missing: int, term: int) -> None:
+    story = Story(1)
+    story.say(9, "n1", "node.shutdown.started", reason="SIGTERM")
+    story.start(10, "n1", boot=2)
+    story.lines.pop()
+    story.seq["n1"] += missing - 1
+    story.say(50, "n1", "node.shutdown.started", reason="SIGTERM", term=term)
+    story.start(51, "n1", boot=3)
+    assert [(round(one.began_s), one.ended_s) for one in read(story.lines)[0]] == [(1009, 1051)]
+
+
 @pytest.mark.parametrize(("error", "kind"), [("DiskError", "member_died"), ("ConfigError", "start_failed")])
 def test_a_low_number_does_not_prove_that_a_process_never_served(error: str, kind: str) -> None:
     story = Story(1)

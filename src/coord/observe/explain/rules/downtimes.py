@@ -112,6 +112,10 @@ def _downtimes(logs: Logs, member: str, events: list[Event]) -> Iterator[Downtim
             if down and not down.start and _has_run_between(logs, down, event):
                 yield down
                 down = None
+            elif down and down.start and _hides_return(logs, down.start, event):
+                down.back = event
+                yield down
+                down = None
             down = down or Downtime(member)
             down.signs.append(event)
         elif event.name == STARTED:
@@ -168,6 +172,14 @@ def _has_run_between(logs: Logs, down: Downtime, event: Event) -> bool:
         and one.at_s + _LATE_S < event.at_s
         for one in down.signs[-_SIGNS_MAX:]
     )
+
+
+def _hides_return(logs: Logs, start: Event, end: Event) -> bool:
+    """Return whether a member ran Raft until its own line `end`, and a gap may hide that it became ready after `start`.
+
+    That line is then the first to show that the member was back, and it begins another downtime.
+    """
+    return end.node == start.node and end.term > 0 and not logs.coverage.is_whole(end.node, start.at_s, end.at_s)
 
 
 def next_sign_of_life(logs: Logs, name: str, since_s: float) -> float:
