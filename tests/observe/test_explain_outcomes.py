@@ -73,10 +73,25 @@ def test_without_the_field_neither_outcome_is_promised(fields: dict[str, object]
     assert loss.advice.startswith("The reason for the refusal says what to do")
 
 
-@pytest.mark.parametrize(("node", "cause"), [("n2", LOST), ("n3", OLDER)])
-def test_the_own_log_of_a_member_tells_what_it_has_lost_but_no_outcome(node: str, cause: str) -> None:
+@pytest.mark.parametrize(
+    ("code", "fields", "told"),
+    [
+        ("old-boot", {"is_own": True}, ["n2 refused n1"]),
+        ("old-boot", {"is_own": False}, ["n1 refused n2"]),
+        ("old-boot", {}, []),
+        ("other-flags", {}, ["n1 refused n2"]),
+    ],
+)
+def test_a_dialer_that_refuses_the_answer_is_not_called_refused(code: str, fields: dict, told: list[str]) -> None:
     story = Story(3)
-    story.say(10, node, "peer.link.refused", "n1", code="lost-entries")
+    story.say(10, "n2", "peer.link.refused", "n1", code=code, reason="no", **fields)
+    assert [one.summary.partition(" (")[0] for one in report(story) if one.kind == "peer_refused"] == told
+
+
+@pytest.mark.parametrize(("node", "is_own", "cause"), [("n2", False, LOST), ("n2", True, OLDER), ("n3", False, OLDER)])
+def test_the_own_log_of_a_member_tells_what_it_has_lost_but_no_outcome(node: str, is_own: bool, cause: str) -> None:
+    story = Story(3)
+    story.say(10, node, "peer.link.refused", "n1", code="lost-entries", is_own=is_own)
     story.say(10.1, "n2", "node.past.lost")
     assert [one.summary for one in report(story) if one.kind == "disk_rollback"] == [f"{cause} {NO_END}"]
 

@@ -396,8 +396,10 @@ _warn("peer.link.failed",
       member=ID, name=TEXT, error=TEXT, is_refused=BOOL, is_unanswered=BOOL, attempts=INT, ms=FLOAT)
 _warn("peer.process.gone", "A member's process has died: its connection broke, and its port refuses new connections.",
       member=ID, name=TEXT, error=TEXT)
-_error("peer.link.refused", "A member refused this node's connection. `reason` says what to do.",
-       member=ID, name=TEXT, code=TEXT, reason=TEXT)
+_error("peer.link.refused",
+       "A member refused this node's connection, or, with `is_own`, this node refused that member's answer. `reason` "
+       "says what to do.",
+       member=ID, name=TEXT, code=TEXT, reason=TEXT, is_own=BOOL)
 _warn("peer.hello.refused",
       "This node refused a connection at its peer port during the handshake between members. `reason` says why. If "
       "the member's disk was rolled back or its log has lost entries, `can_rejoin` says whether the member can rejoin "
@@ -822,7 +824,7 @@ CONDITIONS: Final[dict[str, Condition]] = {
     "raft.peer.probing": _CATCHING_UP,
     "raft.peer.snapshot": _CATCHING_UP,
     "peer.link.failed": Condition(("member", "error"), ("peer.link.opened",)),
-    "peer.link.refused": Condition(("member", "code"), ("peer.link.opened",)),
+    "peer.link.refused": Condition(("member", "code", "is_own"), ("peer.link.opened",)),
     "peer.link.congested": Condition(("member",)),
     "peer.hello.refused": Condition(("peer", "member", "code", "can_rejoin")),
     "cluster.successor.met": Condition(("old", "new", "url")),

@@ -269,8 +269,14 @@ class Replicator:
         if isinstance(error, HelloRefused):
             if error.is_theirs:
                 self._owner.handler.refused(self.member, error.refusal)
-            code = str(error.refusal.code)
-            self._owner.log("peer.link.refused", member=self.member, name=self.name, code=code, reason=str(error))
+            self._owner.log(
+                "peer.link.refused",
+                member=self.member,
+                name=self.name,
+                code=str(error.refusal.code),
+                reason=str(error),
+                is_own=not error.is_theirs,
+            )
         else:
             self._owner.log(
                 "peer.link.failed",

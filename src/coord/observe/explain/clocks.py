@@ -120,7 +120,8 @@ def _repeated_boots(events: Sequence[Event]) -> Iterator[tuple[str, float]]:
             if started_s.setdefault((member, boot), event.logged_s) != event.logged_s:
                 yield member, boot
         elif event.name == "peer.link.refused" and event.text("code") == "old-boot" and event.node in running:
-            yield running[event.node]
+            if not event.line.get("is_own"):
+                yield running[event.node]
         elif event.name == "peer.process.gone" and (event.node, member) in linked:
             gone.add((event.node, member, linked[event.node, member]))
         elif event.name in LINK_UP:

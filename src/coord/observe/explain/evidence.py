@@ -96,7 +96,7 @@ SAYS: Final = {
     "peer.distance.measured": "has a round trip of {ms} to {member}",
     "peer.link.lost": "loses a connection with {member}: {reason}",
     "peer.link.failed": "cannot reach {member}: {error}",
-    "peer.link.refused": "is refused by {member}: {reason}",
+    "peer.link.refused": "cannot link to {member}: {reason}",
     "peer.hello.refused": "refuses {member}: {reason}",
     "peer.process.gone": "finds that the process of {member} is gone",
     "peer.connection.refused": "refuses {peer}: {reason}",

@@ -51,7 +51,7 @@ TEMPLATES: Final[Mapping[str, str]] = {
     "peer.link.opened": "reaches {name}",
     "peer.link.lost": "loses a connection to {name}: {reason}",
     "peer.link.failed": "cannot reach {name}: {error}",
-    "peer.link.refused": "is refused by {name}: {reason}",
+    "peer.link.refused": "cannot link to {name}: {reason}",
     "peer.process.gone": "sees that {name}'s process has died",
     "snapshot.transfer.started": "sends {member} a snapshot, {bytes} bytes",
     "snapshot.state.installed": "installs the snapshot of index {index}",

@@ -15,7 +15,7 @@ from coord.reasons import ReasonCode
 _STORED: Final = ("snapshot.file.finished", "wal.segment.released")
 """Events whose `index` is an entry that the store has reached. By S3, the write-ahead log has that entry on disk, so a
 later start with a shorter log proves a disk rollback."""
-_ROLLBACK_CODES: Final = ("lost-entries", "old-boot", "returning")
+ROLLBACK_CODES: Final = ("lost-entries", "old-boot", "returning")
 _JOIN_S: Final = 60.0
 """A process that starts on an empty data directory reveals within this time which cluster it is meant to join."""
 _SAME_LOSS_S: Final = 10.0
@@ -135,7 +135,7 @@ def rollbacks(logs: Logs) -> Iterator[Finding]:
     for event in sorted([*own, *logs.named("node.past.lost", "peer.hello.refused")], key=AT):
         if event.name != "peer.hello.refused":
             about[event.node].append(event)
-        elif event.text("code") in _ROLLBACK_CODES and not event.is_end:
+        elif event.text("code") in ROLLBACK_CODES and not event.is_end:
             about[logs.other(event)].append(event)
     for name, events in about.items():
         ended_s = -inf
@@ -149,7 +149,7 @@ def rollbacks(logs: Logs) -> Iterator[Finding]:
 def _refusals(logs: Logs, name: str, since_s: float, until_s: float) -> list[Event]:
     """Return the lines in which other members refuse the member `name` for a rollback or for lost entries."""
     refusals = logs.named("peer.hello.refused", since_s=since_s, until_s=until_s)
-    return [one for one in refusals if logs.other(one) == name and one.text("code") in _ROLLBACK_CODES]
+    return [one for one in refusals if logs.other(one) == name and one.text("code") in ROLLBACK_CODES]
 
 
 def _rollback(logs: Logs, name: str, run: list[Event]) -> Finding:
@@ -162,7 +162,8 @@ def _rollback(logs: Logs, name: str, run: list[Event]) -> Finding:
         ended_s = max(ended_s, back[0].at_s) if back else inf
     refusals = _refusals(logs, name, began_s, ended_s)
     own = logs.named("peer.link.refused", since_s=began_s - SETTLING_S, until_s=run[-1].at_s + SETTLING_S)
-    if any(one.text("code") == "lost-entries" for one in (*run, *(one for one in own if one.node == name))):
+    own = [one for one in own if one.node == name and not one.line.get("is_own")]
+    if any(one.text("code") == "lost-entries" for one in (*run, *own)):
         cause = f"{name} has lost entries of its log."
         advice = f"Find out whether the disk of {name} was rolled back, or files of its log were deleted."
     else:

@@ -9,6 +9,7 @@ from typing import Final
 
 from coord.observe.explain.event import LINK_UP, STARTED, Event, listed
 from coord.observe.explain.logs import Finding, Logs, count_of, runs
+from coord.observe.explain.rules.directories import ROLLBACK_CODES
 from coord.observe.explain.rules.times import LOADED_S, RETRIES_S, ROUNDING_S, SETTLING_S
 from coord.reasons import ReasonCode
 
@@ -113,7 +114,7 @@ def refused_peers(logs: Logs) -> Iterator[Finding]:
         if cause := next((one for one in near if one.kind in ("disk_rollback", "disk_lost")), None):
             cause.events.append(event)
         # Skip hello timeouts, which are caused by a partition or a pause, and are not real refusals.
-        elif event not in told and event.reason_code != ReasonCode.HELLO_TIMEOUT:
+        elif event not in told and event.reason_code != ReasonCode.HELLO_TIMEOUT and _has_known_sides(event):
             by_code[event.text("code")].append(event)
     for code, events in by_code.items():
         for run in runs(events, RETRIES_S, by_node=False):
@@ -206,8 +207,16 @@ def _may_pass(logs: Logs, name: str, run: list[Event]) -> bool:
     return code in _OF_STARTS or bool(changes) or not logs.coverage.is_whole(first.node, since_s, first.at_s)
 
 
+def _has_known_sides(event: Event) -> bool:
+    """Return whether a line shows which side has refused the other.
+
+    Both sides of a handshake check for a rolled-back disk, and a dialer of 0.10 or earlier does not log which one did.
+    """
+    return event.name != "peer.link.refused" or "is_own" in event.line or event.text("code") not in ROLLBACK_CODES
+
+
 def _sides(logs: Logs, event: Event) -> tuple[str, str]:
     """Return the names of the refused side and of the refusing side of a refused peer connection."""
     if event.name == "peer.link.refused":
-        return event.node, logs.other(event)
+        return (logs.other(event), event.node) if event.line.get("is_own") else (event.node, logs.other(event))
     return event.text("name") or f"a caller at {event.text('peer').rpartition(':')[0]}", event.node
