@@ -532,6 +532,17 @@ def test_a_late_vote_alone_is_no_cut() -> None:
     assert story.kinds == ["unknown"]
 
 
+@pytest.mark.parametrize(("voter", "is_cut"), [("n1", True), ("n2", False)])
+def test_a_follower_that_another_candidate_has_reached_is_not_cut_off_from_it(voter: str, is_cut: bool) -> None:
+    story = Story(3)
+    story.say(10, "n2", "raft.leader.lost", leader="a", reason=UNHEARD)
+    story.say(10, "n2", "raft.election.started", pre=True)
+    story.say(10.01, voter, "raft.vote.granted", pre=True, candidate="c")
+    story.go_on(30)
+    assert ("The network cut n2 off from n1 and n3." in story.text) == is_cut
+    assert ("n3" in story.text) == is_cut
+
+
 def test_a_process_that_waits_for_its_cluster_is_not_cut_off() -> None:
     story = Story()
     story.lines = [line for line in story.lines if line["node"] == "n1" or line["seq"] <= 2]

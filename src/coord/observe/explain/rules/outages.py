@@ -179,8 +179,9 @@ def _unheard_by_follower(logs: Logs, lost: Event, leader: str) -> set[str]:
     is_alone = own and not heard and not any(one.name in LEADER_KNOWN for one in soon)
     # A follower that logged no votes after losing its leader looks isolated. It is not if it got an answer that is not
     # logged as a vote: one with a higher term, or one that came after the election had ended.
-    terms = logs.named("raft.term.advanced", "raft.election.lost", since_s=at_s, until_s=at_s + PROMPT_S)
-    is_alone = is_alone and not any(one.node == node for one in terms)
+    # Nor is it if another candidate has reached it, because it may then give way, and log no further answers.
+    news = logs.named("raft.term.advanced", "raft.election.lost", *VOTES, since_s=at_s, until_s=at_s + PROMPT_S)
+    is_alone = is_alone and not any(one.node == node for one in news)
     if is_alone and lost.reason_code != _SUSPECTED and logs.coverage.is_whole(node, at_s, at_s + PROMPT_S):
         later = logs.named("raft.vote.received", since_s=at_s, until_s=at_s + PROMPT_S)
         return logs.voters(at_s) - {node, *(logs.name(one.text("voter")) for one in later if one.node == node)}
