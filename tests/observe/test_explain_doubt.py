@@ -543,6 +543,21 @@ def test_a_follower_that_another_candidate_has_reached_is_not_cut_off_from_it(vo
     assert ("n3" in story.text) == is_cut
 
 
+@pytest.mark.parametrize(("linked", "is_ongoing"), [("n3", False), ("n2", True)])
+def test_a_cut_does_not_last_because_the_log_of_one_witness_stops(linked: str, is_ongoing: bool) -> None:
+    story = Story(3)
+    story.say(10, "n1", "raft.quorum.lost", heard=["a"])
+    for name in ("n2", "n3"):
+        story.say(10, name, "raft.leader.lost", leader="a", reason=UNHEARD)
+    story.say(11.5, "n3", "wal.segment.rolled")
+    for name in ("n1", "n2"):
+        story.say(13, name, "raft.leader.found", leader="b", term=2)
+    story.say(14, "n1", "peer.link.opened", linked, boot=1)
+    story.say(30, "n2", "wal.segment.rolled")
+    (cut,) = (one for one in read(story.lines)[0] if one.kind == "partition")
+    assert (cut.ended_s is None) == is_ongoing
+
+
 def test_a_process_that_waits_for_its_cluster_is_not_cut_off() -> None:
     story = Story()
     story.lines = [line for line in story.lines if line["node"] == "n1" or line["seq"] <= 2]

@@ -8,6 +8,7 @@ from collections.abc import Callable
 import pytest
 
 from coord.observe.explain import jumps
+from coord.observe.explain.clocks import first_links
 from coord.observe.explain.event import parse_time, show_time
 from coord.observe.log import Log, LogContext
 from coord.observe.output import MemoryOutput
@@ -156,6 +157,19 @@ def test_a_repeated_boot_number_is_no_jump_although_the_earlier_process_has_left
     scene.start(2)
     kept = [one for place, one in enumerate(scene.lines) if one["node"] != "n2" or not first <= place < end]
     assert told(kept)[2] == []
+
+
+def test_a_link_of_a_process_whose_start_is_missing_is_not_paired_with_one_of_its_successor() -> None:
+    scene = Scene()
+    first = len(scene.lines)
+    for member in (2, 3):
+        scene.end(member, in_order=True)
+        scene.start(member)
+    kept = [one for place, one in enumerate(scene.lines) if one["node"] != "n3" or place >= first]
+    logs = read(kept)[1].read[0]
+    pairs = list(first_links(logs.events, logs.coverage))
+    assert {(one.node, other.node) for one, other in pairs} >= {("n2", "n3"), ("n3", "n2")}
+    assert max(abs(one.logged_s - other.logged_s) for one, other in pairs) < 0.01
 
 
 def test_a_copy_of_a_running_member_is_no_jump() -> None:

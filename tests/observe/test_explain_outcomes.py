@@ -53,6 +53,26 @@ def test_a_member_that_cannot_rejoin_gets_the_remedy_as_risky_advice(code: str, 
     assert ["do this" in one.advice for one in report(story, live())] == [False]
 
 
+@pytest.mark.parametrize(
+    ("later", "fields", "is_told"),
+    [
+        ((10.1, "peer.link.opened", "n2"), {"boot": 3}, False),
+        ((12, "peer.link.opened", "n2"), {"boot": 3}, True),
+        ((10.1, "peer.link.opened", "n3"), {"boot": 3}, True),
+        ((20, "log.condition.ended", "n2"), {"quiet_ms": 10_000, "count": 1}, False),
+        ((20, "log.condition.ended", "n2"), {"quiet_ms": 5_000, "count": 9}, True),
+        ((10.1, "peer.hello.refused", "n2"), {"code": "returning"}, True),
+    ],
+)
+def test_one_late_hello_of_an_earlier_process_is_no_rollback(later: tuple, fields: dict, is_told: bool) -> None:
+    story = refused("old-boot", began=True)
+    at_s, event, about = later
+    ended = {"condition": "peer.hello.refused", "began_seq": story.seq["n1"], "code": "old-boot"}
+    story.say(at_s, "n1", event, about, **(ended if event == "log.condition.ended" else {}) | fields)
+    kinds = {one.kind for one in report(story)} & {"disk_rollback", "peer_refused"}
+    assert kinds == ({"disk_rollback"} if is_told else set())
+
+
 def test_a_member_that_can_rejoin_waits() -> None:
     story = refused(can_rejoin=True)
     (loss,) = report(story)

@@ -42,6 +42,15 @@ def explained(*events, question=None):
     return [one.summary for one in explainer.incidents() if one.kind != "warning"], explainer
 
 
+@pytest.mark.parametrize(
+    ("cause", "lease", "why"), [("refused", "ff", "refused"), ("refused", "ee", "report"), ("paused", "ff", "report")]
+)
+def test_a_refusal_that_the_holder_reports_counts_although_the_countdown_began_later(cause, lease, why):
+    expiry = changed(EXPIRY, ts=show_time(1e9 + 60), counted_from="election")
+    _, explainer = explained(changed(DENIED, leases=[lease]), changed(REPORT, cause=cause), expiry)
+    assert [one.facts.cause.why for one in explainer.incidents() if one.kind == "lock_lost"] == [why]
+
+
 def test_a_report_is_quoted_beside_the_expiry_of_its_own_users_lease():
     (summary,), _ = explained(EXPIRY, REPORT)
     assert summary.endswith('without a renewal. The holder says: "it slept".')

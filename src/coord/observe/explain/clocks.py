@@ -138,6 +138,7 @@ class _Partners:
         # For each link event, the member id and boot number of the process that logged it.
         self._process: dict[Event, tuple[str, float]] = {}
         self._first_links: set[Event] = set()  # The events that record the first link between two particular processes.
+        self._renewed_links: set[Event] = set()  # The links to a member whose earlier process was linked before.
         self._prompt_votes: set[tuple[str, int]] = set()
         self._follow_links(events, coverage)
         asked_s: dict[tuple[str, int], float] = {}
@@ -153,7 +154,7 @@ class _Partners:
         starts: dict[str, Event] = {}
         ids: dict[str, str] = {}
         gone_s: dict[tuple[str, str], float] = {}
-        links: set[Hashable] = set()
+        linked_boots: dict[Hashable, set[float]] = defaultdict(set)
         for event in events:
             node = event.node
             at_s = event.logged_s
@@ -168,10 +169,12 @@ class _Partners:
                 if (start := starts.get(node)) and coverage.ran_until(node, start.logged_s) >= at_s:
                     self._process[event] = (ids[node], start.number("boot"))
                     since_s = start.logged_s
-                link = node, since_s, event.name, event.text("member"), event.number("boot")
-                if link not in links and coverage.ran_until(node, since_s) >= at_s:
+                boots = linked_boots[node, since_s, event.name, event.text("member")]
+                if event.number("boot") not in boots and coverage.ran_until(node, since_s) >= at_s:
                     self._first_links.add(event)
-                links.add(link)
+                if boots:
+                    self._renewed_links.add(event)
+                boots.add(event.number("boot"))
         # A process on a rolled-back or copied disk repeats a boot number. The other members cannot tell it from the
         # earlier process with that number, so its first link would be paired with a link from another time.
         repeated = set(_repeated_boots(events))
@@ -208,7 +211,11 @@ class _Partners:
         if one.line.get("pre") is False:
             earlier, later = sorted((one, other), key=attrgetter("logged_s"))
             return (later.node, later.term) in self._prompt_votes or later.logged_s > earlier.logged_s + _HELD_S_MAX
-        return self._first_links >= {one, other} and (one in self._process or other in self._process)
+        # A process whose start is not in the logs has no known boot number. It saw its partner's predecessor end, so it
+        # can only be the first process of its member that the partner was linked to.
+        known = [end for end in (one, other) if end in self._process]
+        is_same = len(known) == 2 or any(end not in self._renewed_links for end in known)
+        return self._first_links >= {one, other} and is_same
 
 
 def first_links(events: Sequence[Event], coverage: Coverage) -> Iterator[tuple[Event, Event]]:

@@ -9,13 +9,14 @@ from typing import Final
 
 from coord.observe.explain.event import ERRORS, LINK_UP, STARTED, Event
 from coord.observe.explain.logs import AT, Finding, Logs, RiskyAdvice, runs
-from coord.observe.explain.rules.times import SETTLING_S
+from coord.observe.explain.rules.times import LOADED_S, SETTLING_S
 from coord.reasons import ReasonCode
 
 _STORED: Final = ("snapshot.file.finished", "wal.segment.released")
 """Events whose `index` is an entry that the store has reached. By S3, the write-ahead log has that entry on disk, so a
 later start with a shorter log proves a disk rollback."""
 ROLLBACK_CODES: Final = ("lost-entries", "old-boot", "returning")
+_OLD_BOOT: Final = "peer.hello.refused", "old-boot"
 _JOIN_S: Final = 60.0
 """A process that starts on an empty data directory reveals within this time which cluster it is meant to join."""
 _SAME_LOSS_S: Final = 10.0
@@ -141,9 +142,22 @@ def rollbacks(logs: Logs) -> Iterator[Finding]:
         ended_s = -inf
         for run in runs(events, SETTLING_S, by_node=False):
             is_told = run[-1].at_s <= ended_s or all(event.text("code") == "returning" for event in run)
-            if not is_told and not _is_copy(logs, name, run[0].at_s):
+            if not is_told and not _is_copy(logs, name, run[0].at_s) and not may_be_old_boot(logs, name, run):
                 yield (finding := _rollback(logs, name, run))
                 ended_s = finding.ended_s
+
+
+def may_be_old_boot(logs: Logs, name: str, run: list[Event]) -> bool:
+    """Return whether these lines may only be about a hello that arrived after its sender had restarted.
+
+    Such a hello has an old boot number too. But a member that was really rolled back is refused again, or says so.
+    """
+    until_s = run[0].at_s + LOADED_S
+    if not all((one.name, one.text("code")) == _OLD_BOOT and one.at_s < until_s for one in run):
+        return False
+    links = logs.named(*LINK_UP, since_s=run[0].at_s, until_s=until_s)
+    has_ended = all(one.line.get("began") and logs.end_of([one]) < until_s for one in run if not one.is_end)
+    return has_ended or any(logs.other(one) == name for one in links)
 
 
 def _refusals(logs: Logs, name: str, since_s: float, until_s: float) -> list[Event]:

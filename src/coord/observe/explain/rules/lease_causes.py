@@ -40,7 +40,7 @@ class Reason(NamedTuple):
 def reason_of_expiry(logs: Logs, expiry: Event, report: Event | None, leaderless: Spans) -> Reason:
     """Return why a lease expired. `report` is what its holder has said about that, if anything."""
     said = report.text("cause") if report else ""
-    refusal, is_certain = _refusal_of(logs, expiry)
+    refusal, is_certain = _refusal_of(logs, expiry, report)
     # A refused connection has no user, and may only have timed out. So it counts only if the holder says the same.
     is_vague = refusal is not None and refusal.name == "client.connection.refused"
     if not is_certain and said not in (("refused",) if is_vague else ("", "refused", "unanswered")):
@@ -274,7 +274,7 @@ def _faults_in(logs: Logs, since_s: float, until_s: float) -> list[Finding]:
     ]
 
 
-def _refusal_of(logs: Logs, expiry: Event) -> tuple[Event | None, bool]:
+def _refusal_of(logs: Logs, expiry: Event, report: Event | None) -> tuple[Event | None, bool]:
     """Return a refused request that may explain why the lease was not renewed, or None.
 
     The second result says whether the refusal certainly concerned this lease.
@@ -287,6 +287,10 @@ def _refusal_of(logs: Logs, expiry: Event) -> tuple[Event | None, bool]:
     lasting = logs.named("client.connection.refused", until_s=expiry.at_s)[-_REFUSALS_MAX:]
     near += [one for one in lasting if logs.end_of([one]) >= since_s]
     near += _refusals_before(logs, expiry, since_s)
+    if report and report.text("cause") == "refused":
+        # The holder says when it was refused, which can be long before the countdown of the last leader.
+        denied = logs.named("client.read.denied", since_s=last_ttl(report).began_s, until_s=report.at_s)
+        near += [one for one in denied[-_REFUSALS_MAX:] if expiry.text("lease") in one.texts("leases")]
     possible = None
     for refusal in near:
         if expiry.text("lease") in refusal.texts("leases"):

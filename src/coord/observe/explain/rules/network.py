@@ -281,9 +281,15 @@ def _is_open(logs: Logs, symptom: Event) -> bool:
     return logs.coverage.is_whole(symptom.node, symptom.at_s, inf)
 
 
+def _has_lost_its_end(logs: Logs, outage: Outage) -> bool:
+    """Return whether an outage may lack an end only because its witness's log has a gap, or stops too early."""
+    symptom = outage.events[0]
+    later = logs.named("peer.link.opened", since_s=logs.coverage.last_s(symptom.node) + PROMPT_S)
+    return not _is_open(logs, symptom) or any(link_of(logs, one) == (outage.sender, outage.receiver) for one in later)
+
+
 def _cut(logs: Logs, outages: list[Outage]) -> Finding:
-    # Ignore outages that lack an end only because the log of the member that observed them has a gap.
-    seen = [one for one in outages if one.ended_s < inf or _is_open(logs, one.events[0])]
+    seen = [one for one in outages if one.ended_s < inf or not _has_lost_its_end(logs, one)]
     began_s = outages[0].began_s
     ended_s = max(one.ended_s for one in seen or outages)
     # Use the latest start within the first second, because an idle link may have been silent for up to a second before

@@ -9,7 +9,7 @@ from typing import Final
 
 from coord.observe.explain.event import LINK_UP, STARTED, Event, listed
 from coord.observe.explain.logs import Finding, Logs, count_of, runs
-from coord.observe.explain.rules.directories import ROLLBACK_CODES
+from coord.observe.explain.rules.directories import ROLLBACK_CODES, may_be_old_boot
 from coord.observe.explain.rules.times import LOADED_S, RETRIES_S, ROUNDING_S, SETTLING_S
 from coord.reasons import ReasonCode
 
@@ -125,7 +125,7 @@ def refused_peers(logs: Logs) -> Iterator[Finding]:
             # one that appears in the most pairs.
             pairs = Counter(name for pair in set(map(frozenset, sides)) for name in pair)
             name = max(sorted({refused for refused, _ in sides}), key=pairs.__getitem__)
-            if _may_pass(logs, name, run) or _may_be_old_hello(logs, name, run):
+            if _may_pass(logs, name, run) or _may_be_old_hello(logs, name, run) or may_be_old_boot(logs, name, run):
                 continue
             if code not in _COPIED:
                 ends_s = (min(logs.end_of([event]), _accepted_s(logs, name, event)) for event in run)
