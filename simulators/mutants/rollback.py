@@ -162,6 +162,17 @@ MUTANTS: Final = (
         setting="two_rollbacks_are_detected_by_different_members",
     ),
     Mutant(
+        "wait for a voter that only a rolled-back disk lists",
+        "S35",
+        (
+            Patch(
+                "coord.node.joining.rejoin", "if not self.is_rejoining or index <= self.raft.log.committed:", "if True:"
+            ),
+        ),
+        SEEDS_MAX,
+        setting="two_members_are_rolled_back_to_before_a_removal",
+    ),
+    Mutant(
         "never publish the leader's new incarnation",
         "S35",
         (

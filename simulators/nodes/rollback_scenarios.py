@@ -266,25 +266,12 @@ async def a_member_is_rolled_back_to_a_single_voter(cluster: Cluster) -> None:
 
 async def two_rollbacks_are_detected_by_different_members(cluster: Cluster) -> None:
     """S35: each member that detects one can do without that member, but the cluster cannot do without both."""
-    intact, one, other = await _others(cluster)
-    copies = {}
-    for name in (other, one):
-        await cluster.kill(name)
-        copies[name] = cluster.members[name].host.image()
-        await cluster.start(name)
-        await cluster.advance(2.0)
-    await _write(cluster, intact)
-    await cluster.kill(intact)
-    for name, copy in copies.items():
-        await _roll_back(cluster, name, copy)
-    await _start_all(cluster, one, other)
-    await cluster.advance(2.0)
-    cluster.pause(other)
-    await cluster.start(intact)
-    await cluster.advance(2.0)
-    cluster.resume(other)
-    await _assert_nothing_lost(cluster)
-    assert cluster.happened["node.past.lost"] == len(copies), "the scenario has not happened"
+    await _roll_back_two(cluster, has_removal=False)
+
+
+async def two_members_are_rolled_back_to_before_a_removal(cluster: Cluster) -> None:
+    """S35: both count again once every voter answers, although their disks list a voter that never will."""
+    await _roll_back_two(cluster, has_removal=True)
 
 
 async def only_a_rolled_back_member_has_the_writes(cluster: Cluster) -> None:
@@ -299,6 +286,35 @@ async def only_a_rolled_back_member_has_the_writes(cluster: Cluster) -> None:
     await _roll_back(cluster, suspect, copy)
     await _start_all(cluster, suspect, victim)
     await _assert_nothing_lost(cluster)
+
+
+async def _roll_back_two(cluster: Cluster, *, has_removal: bool) -> None:
+    intact, one, other = await _others(cluster)
+    operator = Operator(cluster, random.Random(1), gives_up=lambda: False)
+    removed = [cluster.new_name()] if has_removal else []
+    for name in removed:
+        await operator.add(name)
+        await cluster.advance(2.0)
+    copies = {}
+    for name in (other, one):
+        await cluster.kill(name)
+        copies[name] = cluster.members[name].host.image()
+        await cluster.start(name)
+        await cluster.advance(2.0)
+    for name in removed:
+        await operator.remove(name, must=True)
+    await _write(cluster, intact)
+    await cluster.kill(intact)
+    for name, copy in copies.items():
+        await _roll_back(cluster, name, copy)
+    await _start_all(cluster, one, other)
+    await cluster.advance(2.0)
+    cluster.pause(other)
+    await cluster.start(intact)
+    await cluster.advance(2.0)
+    cluster.resume(other)
+    await _assert_nothing_lost(cluster)
+    assert cluster.happened["node.past.lost"] == len(copies), "the scenario has not happened"
 
 
 async def _write(cluster: Cluster, name: str) -> None:
@@ -403,6 +419,7 @@ ROLLBACK_SCENARIOS: Final[dict[str, Callable[[Cluster], Awaitable[None]]]] = {
         the_intact_member_starts_a_moment_later,
         a_member_is_rolled_back_to_a_single_voter,
         two_rollbacks_are_detected_by_different_members,
+        two_members_are_rolled_back_to_before_a_removal,
         only_a_rolled_back_member_has_the_writes,
     )
 }

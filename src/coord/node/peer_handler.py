@@ -181,6 +181,7 @@ class NodePeerHandler:
         for member in welcome.members:
             node.members.discover(member)
         node.consensus.enqueue(node.publication.on_welcome, welcome)
+        node.consensus.enqueue(node.rejoin.on_welcome, welcome)
 
     def refused(self, member: int, refusal: Refusal) -> None:
         if refusal.code is RefusalCode.REMOVED:

@@ -24,6 +24,7 @@ from coord.errors import DiskFullError
 from coord.node.core.context import Part
 from coord.node.storage.directory_writer import DirectoryWriter
 from coord.protocol.entries import Member
+from coord.protocol.peer.hello import Welcome
 from coord.protocol.peer.rollback_evidence import EntryId, RollbackEvidence
 from coord.store.peer_history import PeerHistory
 
@@ -60,6 +61,8 @@ class Rejoin(Part):
     """The time since which there has been no leader although every voter is reachable, or None."""
     _members: Mapping[int, Member] = field(factory=dict)
     """The members at the last call of `on_members_changed`."""
+    _told_voters: tuple[int, frozenset[int]] = (0, frozenset())
+    """The highest commit index that another member has reported in a welcome, and the voters that it listed."""
 
     def __attrs_post_init__(self) -> None:
         self._members = self.machine.members
@@ -127,13 +130,18 @@ class Rejoin(Part):
             history = evolve(history, committed=self.raft.known_committed)
         self._remember(history)
 
+    def on_welcome(self, welcome: Welcome) -> None:
+        """Note which voters another member knows, because this member's disk may be from before they changed."""
+        if welcome.evidence is not None and (index := welcome.evidence.held[1]) >= self._told_voters[0]:
+            self._told_voters = index, frozenset(one.id for one in welcome.members if not one.is_learner)
+
     def report_unreachable(self, member: int) -> None:
         """Note that a member is unreachable, and stop counting rolled-back members in quorums.
 
         The unreachable member may be the only one that still has entries which a rolled-back member has lost.
         """
         self.raft.report_unreachable(member)
-        if not self.raft.are_all_voters_reachable:
+        if not self._are_all_voters_reachable():
             self._stuck_since = None
             self._count_all(False)
 
@@ -204,7 +212,7 @@ class Rejoin(Part):
 
         Call this every second.
         """
-        if self.raft.leader_id or not self.raft.are_all_voters_reachable or not self._rolled_back():
+        if self.raft.leader_id or not self._are_all_voters_reachable() or not self._rolled_back():
             self._stuck_since = None
         elif self._stuck_since is None:
             self._stuck_since = now
@@ -241,6 +249,17 @@ class Rejoin(Part):
             if self._incarnation_of(member) in incarnations
         }
         return frozenset(gone | {self.member_id} if self.is_rejoining else gone)
+
+    def _are_all_voters_reachable(self) -> bool:
+        """Return whether every other voter has answered a handshake, and has not become unreachable since.
+
+        A rolled-back disk may list a voter that was removed later, and will never answer. A rejoining member follows no
+        leader that could tell it so. It therefore takes the voters from a member that has committed more (S35).
+        """
+        index, voters = self._told_voters
+        if not self.is_rejoining or index <= self.raft.log.committed:
+            voters = self.raft.configuration.all_voters
+        return voters - {self.member_id} <= self.raft.reachable
 
     def _count_all(self, counts_rolled_back: bool) -> None:
         if counts_rolled_back != self.counts_rolled_back:
