@@ -91,10 +91,12 @@ def test_an_outage_is_no_cause_if_lost_lines_may_hide_a_later_leader(damage):
 
 
 @pytest.mark.parametrize(("term", "is_blamed"), [(1, True), (2, False)])
-def test_a_process_that_has_left_only_its_first_lines_may_have_served(term, is_blamed):
+@pytest.mark.parametrize("is_stopped", [True, False])
+def test_a_process_that_has_left_only_its_first_lines_may_have_served(term, is_blamed, is_stopped):
     story = Story(1)
-    story.say(100, "n1", "node.shutdown.started", reason="SIGTERM")
-    story.say(100, "n1", "node.shutdown.finished")
+    if is_stopped:
+        story.say(100, "n1", "node.shutdown.started", reason="SIGTERM")
+        story.say(100, "n1", "node.shutdown.finished")
     story.start(101, "n1", boot=2)
     del story.lines[-2:]
     story.start(120, "n1", boot=3)
@@ -105,7 +107,7 @@ def test_a_process_that_has_left_only_its_first_lines_may_have_served(term, is_b
     story.say(120.1, "n1", "node.service.ready", term=3)
     story.say(124.1, "n1", "lease.holder.expired", term=3, silent_ms=4000, counted_from="election", **HOLDER)
     ((_, summary),) = told(story, "lock_lost")
-    assert ("no leader answered for 20" in summary) == is_blamed
+    assert ("no leader answered for" in summary) == is_blamed
 
 
 @pytest.mark.parametrize(

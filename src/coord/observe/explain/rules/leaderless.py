@@ -84,7 +84,8 @@ def _untold_run_s(logs: Logs, name: str, since_s: float, until_s: float) -> floa
     """
     own = logs.events_of(name, since_s, until_s)
     starts = [one.at_s for one in own if one.name == STARTED]
-    terms = {one.term for one in own if one.term}
+    before = next((one for one in reversed(logs.events_of(name, until_s=since_s)) if one.term), None)
+    terms = {one.term for one in (before, *own) if one and one.term}
     return starts[0] if len(starts) > 1 and len(terms) > 1 else inf
 
 
