@@ -1,6 +1,7 @@
 """Runs a mixed load without faults, and shows whether memory, open files or threads keep growing.
 
     python bench/leaks.py                  an hour, at about a third of one CPU
+    python bench/leaks.py --small-tables   the same, with a node's bounded tables full after a few minutes
     python bench/leaks.py --minutes 1      a quick trial
 
 Three nodes keep a minute of history, and all clients log in. Each round uses new names for its keys, locks, elections,
@@ -11,8 +12,9 @@ queues and services, and removes them again. So the stored data stays small, but
   one is killed. Those of etcd's gRPC and JSON leave with their watch open. The leases that stay behind expire.
 
 Memory is private memory, without file pages. The growth is that of the second half: the median of the last quarter,
-less that of the third. A node's bounded tables must be full before that, or they look like leaks. The value cache
-(`VALUE_CACHE_BYTES`) and the log in memory (`LOG_BYTES_ALL_PRESENT_MAX`) fill in the first half of an hour.
+less that of the third. A node has bounded tables that take hours to fill at this rate, and look like leaks until
+then. Its value cache is also large enough to hide a small leak. `--small-tables` lowers these bounds (`SMALL_LIMITS`),
+so what still grows with it is a leak, or a table that is missing there.
 """
 
 from __future__ import annotations
@@ -21,9 +23,11 @@ import argparse
 import multiprocessing
 import os
 import signal
+import sys
+import tempfile
 import time
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import closing, suppress
+from contextlib import closing, contextmanager, suppress
 from itertools import count
 from multiprocessing.sharedctypes import Synchronized
 from pathlib import Path
@@ -35,10 +39,12 @@ import trio
 import coord
 import secured
 from bare_clients import PASSWORD, GrpcClient, JsonClient
-from cluster import running
+from cluster import Cluster
 from coord import op
+from coord.limits import KIB
+from launcher import Server
 
-FLAGS = ("--auto-compaction-mode=periodic", "--auto-compaction-retention=1m")
+FLAGS = ("--log-level=error", "--auto-compaction-mode=periodic", "--auto-compaction-retention=1m")
 VALUE = bytes(4096)
 """Large enough to fill a node's value cache early."""
 TIMEOUT_S = 60
@@ -48,6 +54,19 @@ LEFT_TTL_S = 10
 USER = "visitor"
 SAMPLES = 240
 ROWS = 12
+SMALL_LIMITS = {
+    "VALUE_CACHE_BYTES": 512 * KIB,
+    "LOG_BYTES_ALL_PRESENT_MAX": 512 * KIB,
+    "RECENT_EVENTS_BYTES_MAX": 64 * KIB,
+    "AUTHORS_PAGE_BYTES": 16 * KIB,
+    "CLIENT_RECORDS_MAX": 64,
+    "RECENT_CLIENTS_KEPT": 64,
+    "TOKENS_PROLONGED_MAX": 64,
+    "TOKENS_RECORDED_MAX": 64,
+    "LEASES_CACHED_MAX": 64,
+    "LINE_BUCKETS_MAX": 64,
+}
+"""Names in `coord.limits`, with their values for `--small-tables`."""
 
 
 class Use(NamedTuple):
@@ -111,7 +130,7 @@ def blocking_round(client: coord.BlockingClient, session: coord.BlockingSession,
         pass
     with client.discover(name), session.register(name, "127.0.0.1:1") as registration:
         registration.wait_registered()
-    queue = client.queue(name)
+    queue = client.queue(f"{name}/queue")
     queue.put(VALUE)
     with queue.claim(session):
         pass
@@ -138,7 +157,7 @@ async def async_round(client: coord.Client, session: coord.Session, name: str) -
         pass
     async with client.discover(name), session.register(name, "127.0.0.1:1") as registration:
         await registration.wait_registered()
-    queue = client.queue(name)
+    queue = client.queue(f"{name}/queue")
     await queue.put(VALUE)
     async with queue.claim(session):
         pass
@@ -237,13 +256,33 @@ def measure(pids: dict[str, int], minutes: float, check: Callable[[], None]) -> 
     show("growth in the second half", [growth(history) for history in histories], "+")
 
 
+@contextmanager
+def three_nodes(limits: dict[str, int]) -> Iterator[Cluster]:
+    """Run a cluster. These limits have no flags, so each node sets them before it imports the code that uses them."""
+    code = f"import coord.limits; vars(coord.limits).update({limits})\n"
+    code += "import runpy; runpy.run_module('coord', run_name='__main__')"
+    program = (sys.executable, "-c", code, "serve")
+    with tempfile.TemporaryDirectory(prefix="coord-bench-") as directory:
+        nodes = [Server(Path(directory, name), name, flags=FLAGS, program=program) for name in ("n1", "n2", "n3")]
+        try:
+            (cluster := Cluster(nodes)).start()
+            yield cluster
+        finally:
+            for node in nodes:
+                node.stop()
+                if node.lives:
+                    sys.stderr.write(node.log_path.read_text())
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--minutes", type=float, default=60.0)
     parser.add_argument("--period", type=float, default=1.0, help="seconds between two rounds, and between two visits")
+    parser.add_argument("--small-tables", action="store_true", help="lower the bounds of the nodes' tables")
     options = parser.parse_args()
+    limits = SMALL_LIMITS if options.small_tables else {}
     spawning = multiprocessing.get_context("spawn")
-    with running(3, *FLAGS) as cluster, secured.with_users(cluster.nodes[0].endpoint):
+    with three_nodes(limits) as cluster, secured.with_users(cluster.nodes[0].endpoint):
         endpoints = cluster.endpoints.split(",")
         with coord.connect_sync(endpoints, user="root", password=os.environ[secured.PASSWORD]) as root:
             root.user_add(USER, PASSWORD)
