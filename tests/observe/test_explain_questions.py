@@ -235,6 +235,7 @@ FOUND = "raft.leader.found", {}
         ([FIRST, FOUND, RESTART], "raft.leader.found", 0.9, {}, False),
         ([], "raft.leader.found", 0.9, {}, False),
         ([changed(FOUND, seq=70)], "raft.leader.found", 0.9, {}, False),
+        ([FIRST, FOUND, ("a line that is lost", {"ts": ""})], "raft.leader.found", 0.9, {}, False),
         ([RESTART], "raft.leader.found", 1.1, {}, True),
         ([RESTART], "raft.leader.found", 0.9, {"peer": "10.0.0.2"}, True),
         ([RESTART, FOUND], "raft.leader.found", 0.9, {}, True),

@@ -239,11 +239,12 @@ class Explainer:
         events = [event for pool in self._pools.values() for event in pool.values()]
         events.sort(key=lambda event: (event.logged_s, event.node, event.seq))
         yield
-        events = without_replays(events)
         runs: list[Run] = []
         for numbering in self._nodes.values():
             yield
             runs += numbering.runs()
+        yield
+        events = without_replays(events, Coverage(runs, {}, -inf))
         for node, clock in self._clocks.items():
             if clock.ahead_s:
                 events = moved(events, runs, node, clock.ahead_s)

@@ -11,6 +11,7 @@ from collections.abc import Iterable, Iterator
 from math import inf
 from typing import Final
 
+from coord.observe.explain.coverage import Coverage
 from coord.observe.explain.event import STARTED, Event
 from coord.observe.explain.rules.actions import AUDITED, is_action
 from coord.observe.explain.rules.outages import LEADER_KNOWN
@@ -22,10 +23,10 @@ _CATCH_UP_S: Final = 1.0
 """A restarted member is assumed to apply the entries that it lacks within this time after it has found a leader."""
 
 
-def without_replays(events: list[Event]) -> list[Event]:
+def without_replays(events: list[Event], coverage: Coverage) -> list[Event]:
     """Return the events without those actions that repeat an earlier line, or that a member logs as it catches up."""
     catching_up = {
-        *_after_restarts(events),
+        *_after_restarts(events, coverage),
         # The lines at both ends of a rolled-back member's return count, because either may be missing.
         *_between(events, _PAST_LOST, _PAST_REGAINED),
         *_between(reversed(events), _PAST_REGAINED, _PAST_LOST),
@@ -43,23 +44,23 @@ def without_replays(events: list[Event]) -> list[Event]:
     return kept
 
 
-def _after_restarts(events: Iterable[Event]) -> Iterator[Event]:
+def _after_restarts(events: Iterable[Event], coverage: Coverage) -> Iterator[Event]:
     """Yield the events that a process logs just after it has found its first leader, unless it is a member's first.
 
-    If the start of a process is missing, the first leader that its log shows may have been its first.
+    A gap can hide a restart, so the first leader after a gap counts too.
     """
-    seqs: dict[str, int] = {}
+    current_s: dict[str, float] = {}  # When each node last had nothing to catch up with.
     until_s: dict[str, float] = {}
     for event in events:
         node = event.node
-        if event.name == STARTED or event.seq < seqs.get(node, 0):
-            until_s.pop(node, None)
-        seqs[node] = event.seq
-        if event.name == STARTED and event.number("boot") == 1:
-            until_s[node] = -inf
+        at_s = event.logged_s
+        if event.name == STARTED:
+            current_s[node] = at_s if event.number("boot") == 1 else -inf
         elif event.name in LEADER_KNOWN:
-            until_s.setdefault(node, event.logged_s + _CATCH_UP_S)
-        elif event.logged_s < until_s.get(node, -inf):
+            if coverage.ran_until(node, current_s.get(node, -inf)) < at_s:
+                until_s[node] = at_s + _CATCH_UP_S
+            current_s[node] = at_s
+        elif at_s < until_s.get(node, -inf):
             yield event
 
 
