@@ -164,13 +164,16 @@ MUTANTS: Final = (
     Mutant(
         "wait for a voter that only a rolled-back disk lists",
         "S35",
-        (
-            Patch(
-                "coord.node.joining.rejoin", "if not self.is_rejoining or index <= self.raft.log.committed:", "if True:"
-            ),
-        ),
+        (Patch("coord.node.joining.rejoin", " or (is_newer and told <= heard)", ""),),
         SEEDS_MAX,
         setting="two_members_are_rolled_back_to_before_a_removal",
+    ),
+    Mutant(
+        "dial a voter only where a rolled-back disk lists it",
+        "S35",
+        (Patch("coord.node.membership.known_members", "told.get(other, member.peer_urls)", "member.peer_urls"),),
+        SEEDS_MAX,
+        setting="two_members_are_rolled_back_to_before_a_move",
     ),
     Mutant(
         "never publish the leader's new incarnation",

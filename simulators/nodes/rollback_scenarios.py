@@ -274,6 +274,40 @@ async def two_members_are_rolled_back_to_before_a_removal(cluster: Cluster) -> N
     await _roll_back_two(cluster, has_removal=True)
 
 
+async def two_members_are_rolled_back_to_before_a_move(cluster: Cluster) -> None:
+    """S35: one of them knows only the old address of a voter, and the other learns that address from it."""
+    intact, one, other = await _others(cluster)
+    operator = Operator(cluster, random.Random(1), gives_up=lambda: False)
+    later = cluster.new_name()
+    copies = {one: await _copy_disk(cluster, one)}
+    await operator.add(later)
+    await cluster.advance(2.0)
+    copies[other] = await _copy_disk(cluster, other)
+    url = f"http://{later}:8380"
+    while await operator.request(Method.MEMBER_UPDATE, cluster.members[later].member_id, [url]) is None:
+        await cluster.advance(0.3)
+    await cluster.advance(0.5)
+    await cluster.kill(later)
+    cluster.members[later].host.settings.moved_to = url
+    await cluster.start(later)
+    await cluster.advance(3.0)
+    await _write(cluster, intact)
+    await cluster.advance(0.5)
+    for name in (intact, later):
+        await cluster.kill(name)
+    for name, copy in copies.items():
+        await _roll_back(cluster, name, copy)
+    await _start_all(cluster, one, other)
+    await cluster.advance(3.0)
+    cluster.pause(one)
+    await cluster.start(intact)
+    await cluster.advance(2.0)
+    cluster.resume(one)
+    await cluster.start(later)
+    await _assert_nothing_lost(cluster)
+    assert cluster.happened["node.past.lost"] == len(copies), "the scenario has not happened"
+
+
 async def only_a_rolled_back_member_has_the_writes(cluster: Cluster) -> None:
     """S35: the other two are a majority, but must not go on without it."""
     suspect, victim, absent = await _others(cluster)
@@ -295,12 +329,7 @@ async def _roll_back_two(cluster: Cluster, *, has_removal: bool) -> None:
     for name in removed:
         await operator.add(name)
         await cluster.advance(2.0)
-    copies = {}
-    for name in (other, one):
-        await cluster.kill(name)
-        copies[name] = cluster.members[name].host.image()
-        await cluster.start(name)
-        await cluster.advance(2.0)
+    copies = {name: await _copy_disk(cluster, name) for name in (other, one)}
     for name in removed:
         await operator.remove(name, must=True)
     await _write(cluster, intact)
@@ -315,6 +344,15 @@ async def _roll_back_two(cluster: Cluster, *, has_removal: bool) -> None:
     cluster.resume(other)
     await _assert_nothing_lost(cluster)
     assert cluster.happened["node.past.lost"] == len(copies), "the scenario has not happened"
+
+
+async def _copy_disk(cluster: Cluster, name: str) -> SimHost:
+    """Restart a member, and return its disk as it was in between."""
+    await cluster.kill(name)
+    copy = cluster.members[name].host.image()
+    await cluster.start(name)
+    await cluster.advance(2.0)
+    return copy
 
 
 async def _write(cluster: Cluster, name: str) -> None:
@@ -420,6 +458,7 @@ ROLLBACK_SCENARIOS: Final[dict[str, Callable[[Cluster], Awaitable[None]]]] = {
         a_member_is_rolled_back_to_a_single_voter,
         two_rollbacks_are_detected_by_different_members,
         two_members_are_rolled_back_to_before_a_removal,
+        two_members_are_rolled_back_to_before_a_move,
         only_a_rolled_back_member_has_the_writes,
     )
 }

@@ -180,6 +180,8 @@ class NodePeerHandler:
         node = self.node
         for member in welcome.members:
             node.members.discover(member)
+        if node.rejoin.is_rejoining and welcome.evidence is not None:
+            node.members.follow(welcome.members, welcome.evidence.held[1])
         node.consensus.enqueue(node.publication.on_welcome, welcome)
         node.consensus.enqueue(node.rejoin.on_welcome, welcome)
 

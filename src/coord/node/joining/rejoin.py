@@ -254,12 +254,12 @@ class Rejoin(Part):
         """Return whether every other voter has answered a handshake, and has not become unreachable since.
 
         A rolled-back disk may list a voter that was removed later, and will never answer. A rejoining member follows no
-        leader that could tell it so. It therefore takes the voters from a member that has committed more (S35).
+        leader that could tell it so. So the voters of a member that has committed more are enough too (S35).
         """
-        index, voters = self._told_voters
-        if not self.is_rejoining or index <= self.raft.log.committed:
-            voters = self.raft.configuration.all_voters
-        return voters - {self.member_id} <= self.raft.reachable
+        index, told = self._told_voters
+        heard = self.raft.reachable | {self.member_id}
+        is_newer = self.is_rejoining and index > self.raft.log.committed
+        return self.raft.configuration.all_voters <= heard or (is_newer and told <= heard)
 
     def _count_all(self, counts_rolled_back: bool) -> None:
         if counts_rolled_back != self.counts_rolled_back:

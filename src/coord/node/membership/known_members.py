@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 
 from attrs import define, evolve, field
 
@@ -29,6 +29,9 @@ class KnownMembers(Part):
     _discovered: dict[int, Member] = field(factory=dict)
     """The members that are known only from peers' hellos and welcomes, and are not yet in the applied membership. The
     oldest comes first."""
+    _told_urls: dict[int, tuple[str, ...]] = field(factory=dict)
+    """The peer URLs that a member with a newer log has listed. They count until `_told_index` has been applied here."""
+    _told_index: int = 0
     _dialed: dict[int, Member] = field(factory=dict)
     _disconnect_at: float = 0.0
 
@@ -57,6 +60,16 @@ class KnownMembers(Part):
                 del self._discovered[next(iter(self._discovered))]
             self.dial()
 
+    def follow(self, members: Iterable[Member], index: int) -> None:
+        """Dial these members at their URLs, which another member has listed after it had committed up to `index`.
+
+        S35: a rolled-back member must hear from every voter before it gets the entries that have changed their URLs.
+        """
+        if index >= self._told_index:
+            self._told_urls = {member.id: member.peer_urls for member in members}
+            self._told_index = index
+            self.dial(self._dialed)
+
     def move(self, member: int, urls: tuple[str, ...]) -> None:
         """Dial an applied member at these URLs, until its URLs change in the log."""
         self.moved[member] = Move(self.machine.members[member].peer_urls, urls)
@@ -75,8 +88,11 @@ class KnownMembers(Part):
             for other, row in known.items()
             if other != self.member_id and (row.name, set(row.peer_urls)) != own
         }
+        if self.machine.applied_index >= self._told_index:
+            self._told_urls = {}
+        told = {other: urls for other, urls in self._told_urls.items() if other not in self.moved}
         self.peers.set_members(
-            {other: member.peer_urls for other, member in others.items()},
+            {other: told.get(other, member.peer_urls) for other, member in others.items()},
             {other: member.name for other, member in others.items()},
             {other: member.incarnation for other, member in others.items() if member.incarnation},
         )
@@ -97,5 +113,6 @@ class KnownMembers(Part):
         self.peers.check_keys()
 
     def _drop_departed(self) -> None:
-        if self.clock() >= self._disconnect_at and self._dialed.keys() - self.by_id().keys():
+        is_outdated = self._told_urls and self.machine.applied_index >= self._told_index
+        if self.clock() >= self._disconnect_at and (is_outdated or self._dialed.keys() - self.by_id().keys()):
             self.dial()
