@@ -558,6 +558,19 @@ def test_a_cut_does_not_last_because_the_log_of_one_witness_stops(linked: str, i
     assert (cut.ended_s is None) == is_ongoing
 
 
+@pytest.mark.parametrize(
+    ("node", "at_s", "ms", "is_cut"),
+    [("n2", 9.5, 6000, False), ("n2", 9.5, 1000, True), ("n2", 8, 6000, True), ("n3", 9.5, 6000, True)],
+)
+def test_a_link_that_a_long_pause_has_left_dead_shows_no_cut(node: str, at_s: float, ms: int, is_cut: bool) -> None:
+    story = Story(3)
+    story.say(at_s, node, "loop.wake.delayed", ms=ms, cause="processor")
+    story.say(13, "n2", "peer.link.lost", "n1", direction="out", end="silent")
+    story.say(13.1, "n2", "peer.link.opened", "n1", boot=1)
+    story.go_on(30)
+    assert bool(set(story.kinds) - {"member_paused", "warning"}) == is_cut
+
+
 def test_a_process_that_waits_for_its_cluster_is_not_cut_off() -> None:
     story = Story()
     story.lines = [line for line in story.lines if line["node"] == "n1" or line["seq"] <= 2]

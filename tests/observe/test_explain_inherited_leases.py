@@ -198,6 +198,16 @@ def test_a_refusal_by_the_previous_leader_counts_if_it_must_have_lasted(refused_
     assert says in why_lost(story, 100, 2, counted_from)
 
 
+@pytest.mark.parametrize(("refused_s", "is_named"), [(89, True), (85, False)])
+def test_a_time_without_a_leader_does_not_make_a_refusal_too_old(refused_s, is_named):
+    story = Story(3)
+    story.say(refused_s, "n2", "client.read.denied", **REFUSAL)
+    for name in story.names:
+        story.say(90, name, "raft.leader.lost", leader="a")
+        story.say(100, name, "raft.leader.found", leader="a", term=2)
+    assert ("The renewals were refused" in why_lost(story, 100, 2)) == is_named
+
+
 @pytest.mark.parametrize("damage", ["no log", "a gap", "a dead member"])
 def test_an_earlier_refusal_needs_the_logs_that_would_show_a_grant(damage):
     story = Story(3)

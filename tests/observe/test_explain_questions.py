@@ -239,6 +239,7 @@ FOUND = "raft.leader.found", {}
         ([RESTART], "raft.leader.found", 1.1, {}, True),
         ([RESTART], "raft.leader.found", 0.9, {"peer": "10.0.0.2"}, True),
         ([RESTART, FOUND], "raft.leader.found", 0.9, {}, True),
+        ([("raft.leader.lost", {})], "raft.leader.found", 0.9, {}, True),
         ([FIRST], "raft.leader.found", 0.9, {}, True),
     ],
 )

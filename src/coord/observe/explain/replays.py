@@ -56,6 +56,8 @@ def _after_restarts(events: Iterable[Event], coverage: Coverage) -> Iterator[Eve
         at_s = event.logged_s
         if event.name == STARTED:
             current_s[node] = at_s if event.number("boot") == 1 else -inf
+        elif event.name == "raft.leader.lost":
+            current_s[node] = at_s
         elif event.name in LEADER_KNOWN:
             if coverage.ran_until(node, current_s.get(node, -inf)) < at_s:
                 until_s[node] = at_s + _CATCH_UP_S

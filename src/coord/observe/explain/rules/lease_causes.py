@@ -40,7 +40,7 @@ class Reason(NamedTuple):
 def reason_of_expiry(logs: Logs, expiry: Event, report: Event | None, leaderless: Spans) -> Reason:
     """Return why a lease expired. `report` is what its holder has said about that, if anything."""
     said = report.text("cause") if report else ""
-    refusal, is_certain = _refusal_of(logs, expiry, report)
+    refusal, is_certain = _refusal_of(logs, expiry, report, leaderless)
     # A refused connection has no user, and may only have timed out. So it counts only if the holder says the same.
     is_vague = refusal is not None and refusal.name == "client.connection.refused"
     if not is_certain and said not in (("refused",) if is_vague else ("", "refused", "unanswered")):
@@ -274,7 +274,7 @@ def _faults_in(logs: Logs, since_s: float, until_s: float) -> list[Finding]:
     ]
 
 
-def _refusal_of(logs: Logs, expiry: Event, report: Event | None) -> tuple[Event | None, bool]:
+def _refusal_of(logs: Logs, expiry: Event, report: Event | None, leaderless: Spans) -> tuple[Event | None, bool]:
     """Return a refused request that may explain why the lease was not renewed, or None.
 
     The second result says whether the refusal certainly concerned this lease.
@@ -286,7 +286,7 @@ def _refusal_of(logs: Logs, expiry: Event, report: Event | None) -> tuple[Event 
     # further back, and check when its condition ended.
     lasting = logs.named("client.connection.refused", until_s=expiry.at_s)[-_REFUSALS_MAX:]
     near += [one for one in lasting if logs.end_of([one]) >= since_s]
-    near += _refusals_before(logs, expiry, since_s)
+    near += _refusals_before(logs, expiry, since_s, leaderless)
     if report and report.text("cause") == "refused":
         # The holder says when it was refused, which can be long before the countdown of the last leader.
         denied = logs.named("client.read.denied", since_s=last_ttl(report).began_s, until_s=report.at_s)
@@ -303,7 +303,7 @@ def _refusal_of(logs: Logs, expiry: Event, report: Event | None) -> tuple[Event 
     return possible, False
 
 
-def _refusals_before(logs: Logs, expiry: Event, since_s: float) -> list[Event]:
+def _refusals_before(logs: Logs, expiry: Event, since_s: float, leaderless: Spans) -> list[Event]:
     """Return the refused renewals from before the countdown began at `since_s` that still explain the expiry.
 
     A new leader restarts the countdown, so a holder may be refused, exit, and lose its lease much later. Only a
@@ -313,6 +313,10 @@ def _refusals_before(logs: Logs, expiry: Event, since_s: float) -> list[Event]:
     if not _is_inherited(expiry):
         return []
     first_s = since_s - expiry.number("ttl_s")
+    # No renewal can succeed without a leader, so that time does not count.
+    for began_s, ended_s in reversed(leaderless):
+        if began_s < since_s and ended_s > first_s:
+            first_s -= min(ended_s, since_s) - began_s
     changes = logs.named("client.access.changed", since_s=first_s, until_s=since_s)
     refusals = logs.named("client.read.denied", since_s=changes[-1].at_s if changes else first_s, until_s=since_s)
     return [

@@ -66,10 +66,11 @@ def _is_explained(logs: Logs, outage: Outage) -> bool:
         for one in logs.about([outage.receiver], first.at_s)
     ):
         return True  # The member had not been started yet.
-    if _has_arrived(logs, first) or (first.text("end") != "silent" and _is_refused(logs, outage)):
+    is_silent = first.text("end") == "silent"
+    if _has_arrived(logs, first) or (_may_be_stale(logs, outage) if is_silent else _is_refused(logs, outage)):
         return True
     causes = [one for at_s in (outage.began_s, first.at_s) for one in logs.causes(ends, at_s) if one.away]
-    if first.name.startswith("raft.") or first.text("end") == "silent":
+    if first.name.startswith("raft.") or is_silent:
         stalls = logs.named(*STALLS, since_s=first.at_s - TIMEOUT_S, until_s=first.at_s + TIMEOUT_S)
         if first.name.startswith("raft.") and any(one.node in ends and one.seconds() > _STALL_S_MIN for one in stalls):
             return True
@@ -83,6 +84,12 @@ def _is_explained(logs: Logs, outage: Outage) -> bool:
         return any(one.began_s <= first.at_s <= logs.may_last_until_s(one) + PROMPT_S + TIMEOUT_S for one in causes)
     # An earlier fault does not explain a link that broke after that fault had ended.
     return any(outage.began_s <= one.ended_s + NEWS_S for one in causes)
+
+
+def _may_be_stale(logs: Logs, outage: Outage) -> bool:
+    """Return whether a link fell silent just after its witness had stalled for so long that the peer had closed it."""
+    stalls = logs.named(*STALLS, since_s=outage.began_s - TIMEOUT_S, until_s=outage.began_s + PROMPT_S)
+    return any(one.node == outage.events[0].node and one.seconds() >= PEER_PING_TIMEOUT_S for one in stalls)
 
 
 def _has_arrived(logs: Logs, dial: Event) -> bool:
