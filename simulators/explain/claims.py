@@ -166,7 +166,10 @@ def _false_power_cuts(incident: Incident, truth: Truth) -> Iterator[str]:
     began_s = incident.began_s - _LATE_S
     ended_s = incident.ended_s or inf
     booted = _names("".join(re.findall(Claim.HOSTS_REBOOTED, incident.summary)))
-    for name in sorted(booted | ({incident.node or ""} if Claim.HOST_REBOOTED in incident.summary else set())):
+    # The incident of a whole site has no node. There, "its host" is that of the member that was named last.
+    for before in incident.summary.split(Claim.HOST_REBOOTED)[:-1]:
+        booted.add(incident.node or ["", *re.findall(r"\bn\d+\b", before)][-1])
+    for name in sorted(booted):
         # A simulated host boots in no time, and clocks are aligned only roughly.
         if not truth.find(["booted"], name, began_s - _SAVED_S, ended_s + 0.5):
             yield f"the host of {name} did not boot"

@@ -268,8 +268,8 @@ def test_each_delete_of_an_entry_needs_its_write(kind: str, lie: dict[str, Any],
     [(8, "expiry in a fault", "its renewals were not refused"), (9.5, "refused renewals", "")],
 )
 def test_a_refusal_after_the_holder_gave_up_is_no_refused_renewal(gave_up_s: float, cause: str, why: str) -> None:
-    actions = [did(0, "begin"), of_holder(9, "is refused", 2), of_holder(gave_up_s, "holder gives up", 2)]
-    actions += [lost(10, 2, "expiry"), did(60, "end")]
+    actions = [did(0, "begin"), of_holder(9, "is refused", 2)]
+    actions += [of_holder(9.8, "holder gives up", 2, ago_s=9.8 - gave_up_s), lost(10, 2, "expiry"), did(60, "end")]
     truth = Truth(actions)
     assert [cause_of(one, truth) for one in truth.find(["lost lock"], None, 0, 60)] == [cause]
     assert why_false(entry(loss(2), why=Why.REFUSED), actions) == why
@@ -322,6 +322,14 @@ def test_a_claim_about_several_members_must_hold_for_each(kind: str, at_s: float
     actions += [did(20, "recovers", "n2", id=2, index=0, cluster=0xC1), did(21, "gives way", "n2")]
     actions += [did(22, "ends", "n2"), did(30, "hang disk", "n1"), did(30, "hang disk", "n2"), did(60, "end")]
     incident = Incident(kind, None, at_s, at_s + 1, summary, "", (), "c1")
+    assert next(untruths(incident, Truth(actions), 60), "") == why
+
+
+@pytest.mark.parametrize(("second", "why"), [("n2", ""), ("n3", "the host of n3 did not boot")])
+def test_each_reboot_in_the_incident_of_a_site_must_have_happened(second: str, why: str) -> None:
+    actions = [*ACTIONS[:7], did(10, "boots", "n1"), did(10, "boots", "n2"), *ACTIONS[7:]]
+    summary = " ".join(f"The process of {name} died. Its host has rebooted since." for name in ("n1", second))
+    incident = Incident("quorum_lost", None, 10, 12, summary, "", ())
     assert next(untruths(incident, Truth(actions), 60), "") == why
 
 
