@@ -51,6 +51,15 @@ def test_a_refusal_that_the_holder_reports_counts_although_the_countdown_began_l
     assert [one.facts.cause.why for one in explainer.incidents() if one.kind == "lock_lost"] == [why]
 
 
+@pytest.mark.parametrize(("refused_s", "why"), [(9, "unknown"), (11, "refused")])
+def test_a_refusal_just_after_a_restore_is_no_certain_cause_under_a_later_leader_either(refused_s, why):
+    denied = changed(DENIED, client="app", leases=["ff"], ts=show_time(1e9 + refused_s))
+    elected = "raft.election.won", {"term": 5, "ts": show_time(1e9 + refused_s)}
+    expiry = changed(EXPIRY, term=5, counted_from="checkpoint", ts=show_time(1e9 + refused_s + 9))
+    _, explainer = explained(*RESTORE, denied, elected, expiry)
+    assert [one.facts.cause.why for one in explainer.incidents() if one.kind == "lock_lost"] == [why]
+
+
 def test_a_report_is_quoted_beside_the_expiry_of_its_own_users_lease():
     (summary,), _ = explained(EXPIRY, REPORT)
     assert summary.endswith('without a renewal. The holder says: "it slept".')

@@ -256,7 +256,10 @@ def _may_have_left(logs: Logs, refusal: Event, expiry: Event) -> bool:
         return False
     since_s = silent_since_s(logs, expiry)
     is_hidden = not logs.coverage.has_no_gap(expiry.node, since_s - _ELECTION_S, since_s)
-    return is_hidden or _restore_before(logs, expiry) is not None
+    # A lease from the backup can outlive the first leader, if that leader ends before its countdown does.
+    leaders = (logs.named(*LEADER_KNOWN, since_s=one.began_s)[:1] for one in logs.findings if one.kind == RESTORED)
+    is_early = any(0 <= refusal.at_s - one.at_s < expiry.number("ttl_s") for first in leaders for one in first)
+    return is_hidden or is_early or _restore_before(logs, expiry) is not None
 
 
 def _intervals_of(logs: Logs, faults: list[Finding], leaderless: Spans) -> list[Interval]:
