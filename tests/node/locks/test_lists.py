@@ -269,3 +269,30 @@ def test_the_expiry_of_a_waiter_behind_a_nested_lock_names_no_lost_lock() -> Non
         assert not line["locks"]
 
     play(scenario)
+
+
+@pytest.mark.parametrize("is_taken", [True, False])
+def test_an_expiry_is_logged_with_the_effect_of_a_write_that_was_just_ahead_of_it(is_taken: bool) -> None:
+    async def scenario(cluster: Cluster, ann: Client, _: Client) -> None:
+        leader = await cluster.leader()
+        lease = (await ann.lease_grant(3)).id
+        key = f"late/{lease:x}"
+        if not is_taken:
+            await ann.put(key, b"", lease=lease)
+        node = cluster.node(leader)
+        await trio.sleep(2.5)
+        # The write is committed before the lease is due, and applied only after the expiry has been proposed.
+        node.applier.is_held = True
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(lambda: ann.put(key, b"", lease=lease) if is_taken else ann.delete(key))
+            await trio.sleep(0.2)
+            node.leases._overdue[lease] = 0.0
+            node.leases.expire(0.0)
+            node.applier.is_held = False
+            node.loop.wake()
+        await trio.sleep(0.1)
+        assert [(one["locks"], one["keys"]) for one in logged(cluster, "lease.holder.expired")] == [
+            (["late"], 1) if is_taken else ([], 0)
+        ]
+
+    play(scenario)

@@ -1,7 +1,7 @@
 """Logs whose leases have expired, and which locks were lost with them.
 
-The details of a lease are collected when its expiry is proposed, while its keys still exist. They are logged only when
-that entry is applied, because a change of leader can void a proposed expiry (S22).
+The details of a lease are collected just before its expiry is applied. Its keys still exist then, and so do the effects
+of writes that were ahead in the log. They are logged afterwards, because a change of leader can void an expiry (S22).
 
 S47: a lease can have any number of locks, and a lock any number of contenders. So only a limited number of each is
 examined.
@@ -110,14 +110,21 @@ class ExpiryLog:
     machine: StateMachine
     log: Log
     rates: LineRates
-    _proposed: dict[int, _Expiry] = field(factory=dict)
+    _proposed: dict[int, Silence] = field(factory=dict)
+    _ending: dict[int, _Expiry] = field(factory=dict)
     _second_began: float = -inf
     _logged: Counter[bool] = field(factory=Counter)
     """How many expiries have occurred in the current second, counted separately for leases with and without locks."""
 
     def proposed(self, silences: dict[int, Silence]) -> None:
-        """Collect the holder and the locks of each lease whose expiry was just proposed, while its keys still exist."""
+        """Note the leases whose expiry this member has just proposed."""
+        self._proposed |= silences
+
+    def collect(self, due: Iterable[int]) -> None:
+        """Collect the holder and the locks of these leases, whose expiry is the next entry to be applied."""
         machine = self.machine
+        silences = {one: self._proposed[one] for one in due if one in self._proposed and machine.lease_ttl(one)}
+        self._ending.clear()
         leases = machine.locks.leases
         roles = _Roles(machine.locks, EXPIRY_CONTENDERS_EXAMINED)
         locks_left = EXPIRY_LOCKS_EXAMINED
@@ -133,7 +140,7 @@ class ExpiryLog:
             losses.unexamined += len(prefixes[share:])
             holder = machine.lease_holder(lease)
             ttl_s = machine.lease_ttl(lease)
-            self._proposed[lease] = _Expiry(lease, holder, ttl_s, silence, losses, leases.key_count(lease))
+            self._ending[lease] = _Expiry(lease, holder, ttl_s, silence, losses, leases.key_count(lease))
 
     def _losses(self, lease: int, keys: Iterable[bytes], roles: _Roles) -> Losses:
         locks = self.machine.locks
@@ -156,7 +163,8 @@ class ExpiryLog:
         """Handle the leases that an applied entry has ended: log them if they expired, or else just forget them."""
         if not self._proposed:
             return
-        ended = [one for lease in leases if (one := self._proposed.pop(lease, None)) and is_expiry]
+        own = [lease for lease in leases if self._proposed.pop(lease, None)]
+        ended = [one for lease in own if (one := self._ending.pop(lease, None)) and is_expiry]
         if now - self._second_began >= 1:
             self._second_began = now
             self._logged.clear()

@@ -26,7 +26,7 @@ from typing import Final
 
 from attrs import define, field
 
-from coord.codec import encode
+from coord.codec import decode_trusted, encode
 from coord.limits import (
     LEASES_CHECKPOINTED_EARLY_PER_S,
     LEASES_CHECKPOINTED_PER_ENTRY,
@@ -244,6 +244,11 @@ class Lessor(Part):
         self._timers.reset(0.0)
         for leases in (self._overdue, self._expiring, self._with_checkpoint, self._clearing, self.to_clear):
             leases.clear()
+
+    def before_expiry(self, body: bytes) -> None:
+        """Note, for the log, what the leases in an expiry entry hold just before that entry is applied."""
+        _, _, leases = decode_trusted(body)
+        self._expiries.collect(leases)
 
     def on_applied(self, applied: ApplyResult) -> None:
         """Update the deadlines for the grants, revokes and checkpoints in an applied entry.
