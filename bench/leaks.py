@@ -253,7 +253,7 @@ def measure(pids: dict[str, int], minutes: float, check: Callable[[], None]) -> 
             history.append(use_of(pid))
         if number % per_row == 0:
             show(f"{minute:.3g}", [typical(history[-per_row:]) for history in histories])
-    show("growth in the second half", [growth(history) for history in histories], "+")
+    show("last quarter less the third", [growth(history) for history in histories], "+")
 
 
 @contextmanager

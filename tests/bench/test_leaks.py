@@ -19,7 +19,7 @@ def test_a_short_run_has_every_load_and_every_process() -> None:
     assert done.stderr == ""
     assert "| until minute | n1 | n2 | n3 | lasting client |" in done.stdout
     assert re.search(r"^\| 0\.5( \| [1-9][\d.]+ / [1-9]\d* / [1-9]\d*){4} \|$", done.stdout, re.MULTILINE)
-    assert "| growth in the second half |" in done.stdout
+    assert "| last quarter less the third |" in done.stdout
     counts = re.findall(r"^(?:rounds|visitors) .*: (\d+)$", done.stdout, re.MULTILINE)
     assert [int(count) >= 2 for count in counts] == [True] * 3  # each load has two kinds, which take turns
 
