@@ -59,7 +59,11 @@ def test_each_piece_of_work_is_done_once_by_programs_of_two_releases(node, tmp_p
         assert sorted(item for item, _ in notes("done/")) == sorted(put)
         attempts = {(key.split()[0].endswith("0"), attempt) for key, attempt in values("done/").items()}
         assert attempts == {(False, "1"), (True, "2")}
-        assert set(Counter(run for run, _ in notes("ran/")).values()) == {1}
+        # The earlier program is cancelled at its end. If that interrupts a periodic run, which does not ask for
+        # `at_most_once`, today's program rightly runs it again.
+        runs = sorted((key.split() for key in values("ran/")), key=lambda run: int(run[2]))
+        last = [run for run in runs if run[1] == earlier.name][-1]
+        assert set(Counter(run[0] for run in runs if run != last or run[0].isdigit()).values()) == {1}
 
 
 @pytest.mark.parametrize("release", EACH_EARLIER[3:])
