@@ -571,6 +571,19 @@ def test_a_link_that_a_long_pause_has_left_dead_shows_no_cut(node: str, at_s: fl
     assert bool(set(story.kinds) - {"member_paused", "warning"}) == is_cut
 
 
+@pytest.mark.parametrize(("heard_s", "kind"), [(10.8, "partition"), (20, "one_way_link")])
+def test_a_vote_request_that_arrives_as_a_cut_ends_shows_no_direction(heard_s: float, kind: str) -> None:
+    story = Story()
+    story.say(10, "n1", "raft.quorum.lost", heard=["a"])
+    story.say(10, "n2", "raft.leader.lost", leader="a", reason=UNHEARD)
+    story.say(10.5, "n2", "raft.election.started", pre=True)
+    story.say(10.58, "n1", "raft.vote.refused", pre=True, candidate="b")
+    story.say(heard_s, "n2", "raft.leader.found", leader="a")
+    story.say(20, "n1", "raft.election.won", term=2)
+    story.go_on(30)
+    assert kind in story.kinds
+
+
 def test_a_process_that_waits_for_its_cluster_is_not_cut_off() -> None:
     story = Story()
     story.lines = [line for line in story.lines if line["node"] == "n1" or line["seq"] <= 2]

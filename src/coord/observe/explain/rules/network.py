@@ -312,8 +312,11 @@ def _cut(logs: Logs, outages: list[Outage]) -> Finding:
         links=pairs, length=f"It lasted {span(ended_s - began_s)}." if is_timed else "",
     )  # fmt: skip
     # To decide which directions between the members still worked, look only at the time before the first link was
-    # restored. Messages that arrive after that say nothing about the fault.
-    healed_s = min([ended_s, *(one.at_s for one in events if is_link_up(one))])
+    # restored, or an unheard leader was heard again. Messages that arrive after that say nothing about the fault.
+    heard_s = (
+        one.ended_s for one in outages if one.ended_s < inf and logs.name(one.events[-1].text("leader")) == one.sender
+    )
+    healed_s = min([ended_s, *heard_s, *(one.at_s for one in events if is_link_up(one))])
     working = _working(logs, outages, began_s, healed_s)
     one_way = {(sender, receiver) for sender, receiver in down - working if (receiver, sender) in working}
     if one_way and not any((receiver, sender) in down - working for sender, receiver in down - working):
