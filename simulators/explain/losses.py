@@ -291,8 +291,10 @@ def _restore_ended_session(loss: Fact, truth: Truth) -> bool:
 
 
 def _proposer(fact: Fact, truth: Truth) -> str | None:
-    leaders = (one.after["leader"] for one in truth.steps if one.after["term"] == fact.details["term"])
-    return truth.names.get(fact.details["origin"] or next(filter(None, leaders), 0))
+    # A restored cluster can repeat a term of the old one, so take the leader of that term who is nearest in time.
+    led = (one for one in truth.steps if one.after["term"] == fact.details["term"] and one.after["leader"])
+    nearest = min(led, key=lambda one: abs(one.at_s - fact.began_s), default=None)
+    return truth.names.get(fact.details["origin"] or (nearest.after["leader"] if nearest else 0))
 
 
 def _applied_s(fact: Fact, truth: Truth) -> float | None:

@@ -303,6 +303,19 @@ def test_an_entry_that_its_proposer_has_skipped_with_a_snapshot_need_not_be_told
     assert bool(list(must_be_told(Truth(actions)))) == is_demanded
 
 
+@pytest.mark.parametrize(("dead", "is_demanded"), [("n1", True), ("n2", False)])
+def test_an_expiry_is_demanded_of_the_leader_of_its_own_cluster(dead: str, is_demanded: bool) -> None:
+    def state(at_s: float, name: str, leader: int, applied: int) -> Action:
+        flags = dict.fromkeys(("is_ready", "is_at_quota", "has_alarm"), False)
+        return did(at_s, "state", name, state={"applied": applied, "term": 1, "leader": leader, "cluster": 1} | flags)
+
+    actions = [did(0, what, name) for name in ("n1", "n2") for what in ("process", "serves")]
+    actions += [did(0, "recovers", f"n{member}", id=member, index=0) for member in (1, 2)]
+    actions += [state(1, "n1", 1, 0), state(9, "n2", 2, 0), lost(10, 1, "expiry", index=5, origin=0, term=1)]
+    actions += [did(11, "kill", dead), state(12, "n1", 2, 5), state(12, "n2", 2, 5), did(60, "end")]
+    assert bool(list(must_be_told(Truth(actions)))) == is_demanded
+
+
 @pytest.mark.parametrize(
     ("kind", "at_s", "summary", "why"),
     [
