@@ -115,6 +115,13 @@ MUTANTS: Final = (
         setting="a_hello_is_overtaken_and_its_sender_does_not_answer",
     ),
     Mutant(
+        "infer a rollback from an answer that a restart has overtaken",
+        "S32",
+        (Patch("coord.node.identity.hello_check", " and is_overtaken:", " and False:"),),
+        SEEDS_MAX,
+        setting="the_answer_to_a_probe_is_overtaken_by_a_restart",
+    ),
+    Mutant(
         "answer a leader before the others are heard",
         "S33",
         (

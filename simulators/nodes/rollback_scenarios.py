@@ -14,9 +14,11 @@ from typing import Final
 
 import trio
 
+from coord.codec import decode
 from coord.errors import ApiError
-from coord.protocol.ops import Method
+from coord.protocol.ops import Method, PeerFrame
 from coord.testing.cluster import Cluster
+from coord.testing.memory_links import MemoryLink
 from coord.testing.sim.connection import ConnectionLost
 from coord.testing.sim.node import SimHost
 from simulators.nodes.operator import Operator
@@ -209,6 +211,32 @@ async def a_hello_is_overtaken_and_its_sender_does_not_answer(cluster: Cluster) 
     cluster.heal()
     await cluster.advance(5.0)
     assert not cluster.happened["node.past.lost"], "an intact disk was taken for rolled back"
+    await cluster.leader()
+
+
+async def the_answer_to_a_probe_is_overtaken_by_a_restart(cluster: Cluster) -> None:
+    """S32: no disk is touched. The receiver meets the next start of a member while it waits for the answer."""
+    _, restarted, receiver = await _others(cluster)
+    late_s = 0.9 * cluster.node(receiver).options.peer_timeouts.probe_s
+    delayed: list[MemoryLink] = []
+
+    def delay_answers(link: MemoryLink, message: bytes) -> None:
+        if (link.name, link.peer) == (restarted, receiver) and decode(message)[0] == PeerFrame.WELCOME:
+            link.delay_s = late_s
+            delayed.append(link)
+
+    await cluster.kill(restarted, power=False)
+    on_send, cluster.network.on_send = cluster.network.on_send, delay_answers
+    await cluster.start(restarted)
+    await cluster.advance(0.1)
+    cluster.network.on_send = on_send
+    # A simulated kill drops what is still under way on an open link. A real network delivers it.
+    for link in delayed:
+        link.close()
+    await cluster.kill(restarted, power=False)
+    await cluster.start(restarted)
+    await cluster.advance(5.0)
+    assert not cluster.members[receiver].host.directory.history.rolled_back, "an intact disk was taken for rolled back"
     await cluster.leader()
 
 
@@ -453,6 +481,7 @@ ROLLBACK_SCENARIOS: Final[dict[str, Callable[[Cluster], Awaitable[None]]]] = {
         a_leader_rejoined_twice_while_a_member_was_down,
         a_rollback_restores_uncommitted_entries,
         a_hello_is_overtaken_and_its_sender_does_not_answer,
+        the_answer_to_a_probe_is_overtaken_by_a_restart,
         a_deposed_leader_reaches_a_member_that_lost_the_new_term,
         the_intact_member_starts_a_moment_later,
         a_member_is_rolled_back_to_a_single_voter,

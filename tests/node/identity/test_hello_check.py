@@ -344,6 +344,19 @@ def test_only_a_fresh_answer_proves_a_rollback(
     assert code_of(recheck_hello(refreshed(hello, responder), before, KNOWING, responder)) is code
 
 
+@pytest.mark.parametrize(
+    ("boot_before", "code"),
+    [
+        pytest.param(HELLO.boot + 1, RefusalCode.OLD_BOOT, id="a later start was known before the probe"),
+        pytest.param(HELLO.boot - 1, RefusalCode.NOT_READY, id="it restarted while its answer was in flight"),
+    ],
+)
+def test_only_a_fresh_answer_proves_an_old_boot(boot_before: int, code: RefusalCode) -> None:
+    before, now = (evolve(LOCAL, peers={N2: (HELLO.incarnation, boot, 7)}) for boot in (boot_before, HELLO.boot + 1))
+    responder = Responder("http://n2:7380", boot_id_of(HELLO))
+    assert code_of(recheck_hello(HELLO, before, now, responder)) is code
+
+
 def test_a_rolled_back_member_is_refused_until_it_takes_a_new_incarnation() -> None:
     local = evolve(LOCAL, rolled_back={N2: (102,)}, has_majority_without=lambda member: False)
     assert code_of(check_hello(HELLO, local)) is RefusalCode.OLD_BOOT

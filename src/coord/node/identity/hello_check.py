@@ -233,6 +233,12 @@ def recheck_hello(hello: Hello, before: LocalView, local: LocalView, responder: 
                 f"try again{remedy}"
             )
             return Refusal(RefusalCode.NOT_READY, why, local.evidence)
+    is_overtaken = local.peers.get(hello.member) != before.peers.get(hello.member)
+    if isinstance(answer, Refusal) and answer.code is RefusalCode.OLD_BOOT and is_overtaken:
+        # S32: this node has met another start of the member since it sent the probe. The process that answered may
+        # simply have been restarted after that. If it is still running, its next hello is refused for the rollback.
+        why = "another start of the member connected during this handshake, which may just be outdated: try again"
+        return Refusal(RefusalCode.NOT_READY, why, local.evidence)
     if isinstance(answer, Welcome) and local.counts_rolled_back and not is_answered:
         # S35: members with rolled-back disks currently count in quorums, so accepting the dialer would get its data
         # directory recorded in the log as the member's. But the dialer did not answer at the member's registered
