@@ -127,6 +127,24 @@ def test_one_log_shows_that_a_restored_cluster_serves_at_an_old_address(
     assert ("It has not come back" in text) != is_replaced
 
 
+def test_a_start_in_a_restored_cluster_is_not_the_time_at_which_the_old_one_lost_its_quorum() -> None:
+    story = Story(3)
+    story.link(1, "n2", "n1", url="http://n1:2380")
+    story.say(10, "n3", "node.process.failed", error="DiskError")
+    story.say(11, "n1", "raft.leader.lost", leader="a")
+    story.start(30, "n2", boot=1, incarnation="new")
+    story.link(31, "n2", "n1", url="http://n1:2380")
+    for name in ("n1", "n3"):
+        story.start(32, name, boot=1, incarnation=f"new {name}")
+    story.say(33, "n2", "snapshot.state.installed", revision=10**9)
+    for line in story.lines:
+        if line["cluster"] == "c1":
+            line["cluster"] = "2aaaaaaaa" if line["ts"] < show_time(1030) else "1aaaaaaaa"
+    story.lines.sort(key=lambda line: line["node"])
+    assert "A restored cluster then began to serve" in story.text
+    assert "quorum_lost" not in story.kinds
+
+
 def test_a_cluster_that_still_runs_is_not_replaced() -> None:
     story = after_restore()
     story.say(40, "n1", "raft.election.won", cluster="2aaaaaaaa")

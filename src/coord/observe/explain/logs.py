@@ -17,7 +17,7 @@ from coord.observe.event_spec import LONG_STALL_S
 from coord.observe.events import CONDITIONS
 from coord.observe.explain.clusters import Cluster
 from coord.observe.explain.coverage import Coverage
-from coord.observe.explain.event import Event, listed, show_second
+from coord.observe.explain.event import DOWNTIME, Event, listed, show_second
 from coord.observe.explain.fact_wording import advice_of, summary_of
 from coord.observe.explain.facts import Facts
 from coord.reasons import ReasonCode
@@ -128,6 +128,14 @@ class Finding:
             caused_by=caused_by,
             facts=facts,
         )
+
+    @property
+    def is_undated(self) -> bool:
+        """True for a death that no node observed, of a process that saved no "still alive" timestamp.
+
+        Nothing is then known about the time before the next start, which `began_s` holds.
+        """
+        return self.is_unwitnessed and not any(one.name == DOWNTIME for one in self.events)
 
     @property
     def intervals(self) -> tuple[Interval, ...]:

@@ -95,14 +95,8 @@ def _lag_s(down: Finding) -> float:
 
 
 def _down_until_s(down: Finding) -> float:
-    """Return the time of the restart up to which a member is known to have been down, or minus infinity.
-
-    If no node observed the death and no "still alive" timestamp was saved, nothing is known about the time before the
-    restart.
-    """
-    if down.is_unwitnessed and not any(one.name == DOWNTIME for one in down.events):
-        return -inf
-    return start.at_s if (start := _start(down)) else -inf
+    """Return the time of the restart up to which a member is known to have been down, or minus infinity."""
+    return start.at_s if (start := _start(down)) and not down.is_undated else -inf
 
 
 def _back_alone(logs: Logs, down: Finding, latest: list[Finding]) -> Finding | None:

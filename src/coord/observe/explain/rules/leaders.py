@@ -125,6 +125,9 @@ def _kept_leading(logs: Logs, began_s: float, ended_s: float, causes: list[Findi
 def _without_majority(logs: Logs) -> Iterator[tuple[float, float, list[Finding]]]:
     """Yield (start, end, faults) for each period in which the known faults left no majority of the voters."""
     faults = [one for one in logs.findings if one.away and one.kind != "quorum_lost"]
+    if logs.replaced_s < inf:
+        # An undated death may have the time of its member's start in the restored cluster, which could already serve.
+        faults = [one for one in faults if not one.is_undated]
     edges = sorted([*((one.began_s, False, n) for n, one in enumerate(faults)),
                     *((max(one.began_s, one.ended_s), True, n) for n, one in enumerate(faults))])  # fmt: skip
     active: dict[Finding, None] = {}
