@@ -17,6 +17,7 @@ import trio
 from attrs import define, field
 
 from coord.client.client import Client
+from coord.client.core.exactly_once import Sequencer
 from coord.client.recipes.session.aio import Session
 from coord.errors import ApiError, Code, CoordError
 from coord.mvcc.auth.store import ROOT, Login
@@ -96,6 +97,17 @@ class Case:
     def key(self, lease: int) -> bytes:
         """Return the key by which a lease holds it."""
         return f"{_STORED[self.what].format(self.name)}/{lease:x}".encode()
+
+
+@define(eq=False)
+class _NotingSequencer(Sequencer):
+    """Notes every id of a client. After a restore, the client replaces its id without telling its caller."""
+
+    ids: set[int] = field(kw_only=True)
+
+    def registered(self, client_id: int) -> None:
+        self.ids.add(client_id)
+        super().registered(client_id)
 
 
 @define(eq=False)
@@ -263,10 +275,9 @@ class Holders:
                         self.cluster.trace("is answered", address=case.other[1])
                 return
             async with self._client(case.other[0], case.other_user) as client:
-                try:
-                    await self._act_natively(case, client)
-                finally:
-                    case.other_ids.add(client._core.sequencer.sequence.client_id or -1)
+                core = client._core
+                core.sequencer = _NotingSequencer(core.submit, core.next_id, ids=case.other_ids)
+                await self._act_natively(case, client)
 
     async def _act_natively(self, case: Case, client: Client) -> None:
         if case.fate == "break" and (holder := await client.holder(_STORED[case.what].format(case.name))):
@@ -275,7 +286,6 @@ class Holders:
         for code, arguments in _writes_of(case):
             await client._driver.call(True, code, arguments)
             self.cluster.trace("is answered", address=case.other[1])
-            case.other_ids.add(client._core.sequencer.sequence.client_id)
 
     # -- connections
 
