@@ -771,6 +771,16 @@ def test_the_end_of_a_copy_is_no_death_of_an_idle_member() -> None:
     assert "Another process of n2 was running" in story.text
 
 
+def test_a_gap_after_a_start_does_not_make_a_later_death_a_failed_start() -> None:
+    story = Story(1)
+    served_seq = story.seq["n1"]
+    story.start(10, "n1", boot=2)
+    del story.lines[-2:]
+    story.seq["n1"] = served_seq  # by chance, the numbers go on where the first process has stopped
+    story.say(20, "n1", "node.process.failed", error="DiskError")
+    assert story.kinds == ["member_died"]
+
+
 def test_a_removed_member_that_starts_is_not_back() -> None:
     story = Story(3)
     story.say(10, "n3", "node.process.failed", error="DiskError")

@@ -333,6 +333,9 @@ class Logs:
         last = next((one for one in reversed(steps) if one.node == event.node), None)
         if last is None or event.line.get("role") == "":
             return "role" in event.line and (not event.text("role") or event.reason_code == ReasonCode.WRONG_SETTING)
+        # If a gap hides the rest of a later process, its start seems to lie within the run of one that has served.
+        if any((one.node, one.name) == (event.node, "node.service.ready") and one.seq < event.seq for one in steps):
+            return False
         until_s = event.at_s if event.seq else last.at_s
         return last.name == "node.process.started" and self.coverage.ran_until(event.node, last.at_s) >= until_s
 
