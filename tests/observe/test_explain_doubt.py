@@ -710,6 +710,16 @@ def test_the_clock_of_a_removed_member_does_not_date_its_refusal() -> None:
     assert story.kinds == []
 
 
+@pytest.mark.parametrize(("boot", "found"), [(1, []), (2, ["peer_refused"])])
+def test_the_clock_of_a_new_member_does_not_put_its_first_start_after_its_removal(boot: int, found: list[str]) -> None:
+    story = Story()
+    story.lose_log("n2")
+    story.say(10, "n1", "cluster.member.removed", "n2")
+    story.start(15, "n2", boot=boot)
+    story.say(16, "n2", "peer.link.refused", "n1", code="removed", is_own=False)
+    assert story.kinds == found
+
+
 def test_news_that_arrives_after_a_cut_proves_no_direction() -> None:
     story = Story()
     for direction in ("in", "out"):

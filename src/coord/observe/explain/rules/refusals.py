@@ -190,6 +190,8 @@ def _may_pass(logs: Logs, name: str, run: list[Event]) -> bool:
     is_recent |= bool(logs.offsets) and first.node == name
     is_long_gone = code == "removed" and not is_recent and logs.is_removed(name, first.at_s - _PASSING_S)
     starts = logs.named(STARTED, since_s=first.at_s - _PASSING_S, until_s=first.at_s)
+    # A first start can seem to come after the removal, because the clock of a new member may not be aligned either.
+    starts = [one for one in starts if one.number("boot") != 1 or first.node != name]
     is_started_again = any(one.node == name and logs.is_removed(name, one.at_s, slack_s=0) for one in starts)
     if code not in _PASSING or _tls_reason(first) or is_long_gone or (code == "removed" and is_started_again):
         return False
