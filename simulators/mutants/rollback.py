@@ -178,9 +178,29 @@ MUTANTS: Final = (
     Mutant(
         "dial a voter only where a rolled-back disk lists it",
         "S35",
-        (Patch("coord.node.membership.known_members", "told.get(other, member.peer_urls)", "member.peer_urls"),),
+        (Patch("coord.node.membership.known_members", " + told.get(other, ())", ""),),
         SEEDS_MAX,
         setting="two_members_are_rolled_back_to_before_a_move",
+    ),
+    Mutant(
+        "dial a voter only where a newer log lists it",
+        "S35",
+        (
+            Patch(
+                "coord.node.membership.known_members",
+                "row.peer_urls + told.get(other, ())",
+                "told.get(other, row.peer_urls)",
+            ),
+        ),
+        SEEDS_MAX,
+        setting="a_member_returns_to_the_address_on_two_rolled_back_disks",
+    ),
+    Mutant(
+        "take a member for new whose disk was rolled back to just after its joining",
+        "S35",
+        (Patch("coord.node.conditions", " or node.publication.has_joined", ""),),
+        SEEDS_MAX,
+        setting="a_member_returns_to_the_address_on_two_rolled_back_disks",
     ),
     Mutant(
         "never publish the leader's new incarnation",

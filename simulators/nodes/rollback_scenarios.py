@@ -311,14 +311,7 @@ async def two_members_are_rolled_back_to_before_a_move(cluster: Cluster) -> None
     await operator.add(later)
     await cluster.advance(2.0)
     copies[other] = await _copy_disk(cluster, other)
-    url = f"http://{later}:8380"
-    while await operator.request(Method.MEMBER_UPDATE, cluster.members[later].member_id, [url]) is None:
-        await cluster.advance(0.3)
-    await cluster.advance(0.5)
-    await cluster.kill(later)
-    cluster.members[later].host.settings.moved_to = url
-    await cluster.start(later)
-    await cluster.advance(3.0)
+    await _move(cluster, operator, later)
     await _write(cluster, intact)
     await cluster.advance(0.5)
     for name in (intact, later):
@@ -334,6 +327,37 @@ async def two_members_are_rolled_back_to_before_a_move(cluster: Cluster) -> None
     await cluster.start(later)
     await _assert_nothing_lost(cluster)
     assert cluster.happened["node.past.lost"] == len(copies), "the scenario has not happened"
+
+
+async def a_member_returns_to_the_address_on_two_rolled_back_disks(cluster: Cluster) -> None:
+    """S35: its own log, which is the newest, still lists the address that it has left again.
+
+    The two disks are from just after the founding, so they do not even show that their members have joined.
+    """
+    intact, one, other = await _others(cluster)
+    copies = {name: await _copy_disk(cluster, name) for name in (one, other)}
+    await _move(cluster, Operator(cluster, random.Random(1), gives_up=lambda: False), intact)
+    await _write(cluster, intact)
+    await cluster.advance(0.5)
+    await cluster.kill(intact)
+    for name, copy in copies.items():
+        await _roll_back(cluster, name, copy)
+    await _start_all(cluster, one, other)
+    await cluster.advance(3.0)
+    cluster.pause(one)
+    settings = cluster.members[intact].host.settings
+    listed, settings.moved_to = settings.moved_to, ""
+    await cluster.start(intact)
+    await cluster.advance(2.0)
+    cluster.resume(one)
+    elections = cluster.happened["raft.election.won"]
+    await cluster.advance(10.0)
+    assert cluster.happened["raft.election.won"] > elections, "all members reach each other, but elect no leader"
+    # Without a host key, a member cannot put its address into the log by itself.
+    await cluster.kill(intact)
+    settings.moved_to = listed
+    await cluster.start(intact)
+    await _assert_nothing_lost(cluster)
 
 
 async def only_a_rolled_back_member_has_the_writes(cluster: Cluster) -> None:
@@ -421,6 +445,17 @@ async def _transfer_leadership(cluster: Cluster, name: str) -> None:
         await cluster.connection(await cluster.leader()).request(Method.MOVE_LEADER, [member], timeout_s=10.0)
 
 
+async def _move(cluster: Cluster, operator: Operator, name: str) -> None:
+    url = f"http://{name}:8380"
+    while await operator.request(Method.MEMBER_UPDATE, cluster.members[name].member_id, [url]) is None:
+        await cluster.advance(0.3)
+    await cluster.advance(0.5)
+    await cluster.kill(name)
+    cluster.members[name].host.settings.moved_to = url
+    await cluster.start(name)
+    await cluster.advance(3.0)
+
+
 async def _wait_rejoined(cluster: Cluster, name: str) -> None:
     """Wait until a member has everything that the leader knows to be committed."""
     with trio.fail_after(30.0):
@@ -488,6 +523,7 @@ ROLLBACK_SCENARIOS: Final[dict[str, Callable[[Cluster], Awaitable[None]]]] = {
         two_rollbacks_are_detected_by_different_members,
         two_members_are_rolled_back_to_before_a_removal,
         two_members_are_rolled_back_to_before_a_move,
+        a_member_returns_to_the_address_on_two_rolled_back_disks,
         only_a_rolled_back_member_has_the_writes,
     )
 }

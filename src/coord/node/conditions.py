@@ -13,7 +13,7 @@ def conditions_of(node: Node) -> dict[State, Condition]:
 
     def is_joining() -> bool:
         applied = configuration_of(node.machine, node.options.initial_configuration, node.member_id)
-        return node.member_id in applied.blank and not node.publication.is_known
+        return node.member_id in applied.blank and not (node.publication.is_known or node.publication.has_joined)
 
     def is_unconfirmed() -> bool:
         # S35: a member whose disk was rolled back may have to vote before it has finished rejoining. It must not count

@@ -87,7 +87,7 @@ def test_the_states_of_rare_moments(facts: str, states: str) -> None:
         cluster_id=int("new" not in facts),
         machine=SimpleNamespace(cluster_id=0, is_corrupt="corrupt" in facts),
         options=SimpleNamespace(initial_configuration=None if "new" in facts else SimpleNamespace(blank=())),
-        publication=SimpleNamespace(is_known="published" in facts),
+        publication=SimpleNamespace(is_known="published" in facts, has_joined=False),
         rejoin=SimpleNamespace(is_rejoining="rolled-back" in facts, blank=lambda: {1} if "blank" in facts else {2}),
         readiness=SimpleNamespace(why_not_ready=lambda: None, is_suspended=False),
         removed=SimpleNamespace(is_set=lambda: "removed" in facts),

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import random
+from types import SimpleNamespace
+from typing import Any
 
 import pytest
 import trio
@@ -14,6 +16,7 @@ from coord.observe.events import CONDITIONS
 from coord.protocol.ops import Method
 from coord.protocol.peer.hello import Welcome
 from coord.store.data_directory import JoinMode
+from coord.store.peer_history import PeerHistory
 from coord.testing.memory_links import MemoryLink
 from coord.testing.sim.node import SimHost, peer_url
 from coord.types import Role
@@ -138,11 +141,29 @@ def test_blank_member_learns_of_its_publication_though_the_leader_died_first() -
     play_on_cluster(scenario, start=("n1", "n2"))
 
 
+def context_with_former(raft: Any, *former: int) -> Any:
+    context = fake_context(raft=raft)
+    context.env.directory = SimpleNamespace(history=PeerHistory(former=former))
+    return context
+
+
+def test_a_rolled_back_member_has_joined_only_if_one_of_its_own_incarnations_was_published() -> None:
+    raft = RaftRig.make(voters(1, 2, 3, blank=[1])).raft
+    notified: list[bool] = []
+    publication = Publication(context_with_former(raft, 76), 77, None, lambda: notified.append(True))
+    for incarnation, has_joined in ((0, False), (78, False), (76, True), (76, True)):
+        rows = (member_row(1, incarnation), member_row(2, 76))
+        publication.on_welcome(Welcome(1, 2, 1, rows, 5, 1, 1, 0))
+        assert publication.has_joined is bool(notified) is has_joined
+    assert len(notified) == 1
+    assert not publication.is_known
+
+
 def test_another_incarnation_than_the_published_one_stays_blank() -> None:
     """S1: otherwise it would vote, although another directory of the same member may have voted too."""
     raft = RaftRig.make(voters(1, 2, 3, blank=[1])).raft
     notified: list[bool] = []
-    publication = Publication(fake_context(raft=raft), 77, None, lambda: notified.append(True))
+    publication = Publication(context_with_former(raft), 77, None, lambda: notified.append(True))
     for incarnation, is_taken in ((0, False), (78, False), (77, True), (77, True)):
         rows = (member_row(1, incarnation), member_row(2, 77))
         publication.on_welcome(Welcome(1, 2, 1, rows, 5, 1, 1, 0))

@@ -26,6 +26,11 @@ class Publication(Part):
     on_published: Callable[[], None]
     is_known: bool = False
     """True once another member has reported that it applied the entry that publishes this member's incarnation."""
+    has_joined: bool = False
+    """True once another member has reported that the cluster published an earlier incarnation of this member.
+
+    This member's disk was then rolled back to before it learned of that. It is not new, so `Rejoin` alone decides
+    whether its vote counts (S35)."""
 
     @property
     def is_blank(self) -> bool:
@@ -45,11 +50,12 @@ class Publication(Part):
         is safe because everything committed earlier is held by a majority that excludes this member, and any majority
         that includes this member overlaps with that one.
         """
-        is_published = any(
-            row.id == self.raft.member_id and row.incarnation == self.incarnation for row in welcome.members
-        )
-        if is_published and self.is_blank and not self.is_known:
+        published = next((row.incarnation for row in welcome.members if row.id == self.raft.member_id), 0)
+        if published == self.incarnation and self.is_blank and not self.is_known:
             self.is_known = True
+            self.on_published()
+        elif published in self.env.directory.history.former and not self.has_joined:
+            self.has_joined = True
             self.on_published()
 
     async def run(self) -> None:

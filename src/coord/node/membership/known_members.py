@@ -61,9 +61,10 @@ class KnownMembers(Part):
             self.dial()
 
     def follow(self, members: Iterable[Member], index: int) -> None:
-        """Dial these members at their URLs, which another member has listed after it had committed up to `index`.
+        """Also dial these members at the URLs that another member has listed after it had committed up to `index`.
 
         S35: a rolled-back member must hear from every voter before it gets the entries that have changed their URLs.
+        The URLs in its own log are still tried first, because a member may have returned to them.
         """
         if index >= self._told_index:
             self._told_urls = {member.id: member.peer_urls for member in members}
@@ -92,7 +93,7 @@ class KnownMembers(Part):
             self._told_urls = {}
         told = {other: urls for other, urls in self._told_urls.items() if other not in self.moved}
         self.peers.set_members(
-            {other: told.get(other, member.peer_urls) for other, member in others.items()},
+            {other: tuple(dict.fromkeys(row.peer_urls + told.get(other, ()))) for other, row in others.items()},
             {other: member.name for other, member in others.items()},
             {other: member.incarnation for other, member in others.items() if member.incarnation},
         )
