@@ -93,11 +93,11 @@ def test_the_stall_of_an_earlier_leader_adds_nothing_to_the_next_pause() -> None
 
 
 @pytest.mark.parametrize("ahead_s", [0, 240])
-def test_a_slow_disk_is_told_with_its_cost_in_any_order_twice_and_with_skewed_clocks(ahead_s: float) -> None:
+def test_a_slow_disk_is_told_without_a_pause_of_writes_in_any_order_twice_and_with_skewed_clocks(
+    ahead_s: float,
+) -> None:
     (incident,) = explain(slow_leader(ahead_s)[::-1] * 2)
-    assert incident.summary == (
-        "n1's disk took 2.3 s for one sync. n2 took over from n1 as leader (term 7). Writes paused for 1.1 s."
-    )
+    assert incident.summary == "n1's disk took 2.3 s for one sync. n2 took over from n1 as leader (term 7)."
     assert (incident.kind, incident.node, incident.advice) == ("slow_disk", "n1", "Check the disk of n1.")
     assert [one["says"] for one in incident.evidence][2:5] == [
         "asks for votes: the leader hands over",

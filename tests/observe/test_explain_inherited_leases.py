@@ -49,6 +49,17 @@ def test_an_outage_is_only_a_possible_cause_if_another_leader_has_served_since(n
     assert (f"{UNKNOWN}. n2 had a fault around that time." in summary) != is_blamed
 
 
+@pytest.mark.parametrize("was_renewed", [True, False])
+def test_an_outage_is_not_blamed_for_a_lease_that_may_have_been_granted_just_after_it(was_renewed):
+    story = without_quorum()
+    story.say(110.1, "n1", "raft.election.won", term=2)
+    fields = {"silent_ms": 4000, "counted_from": "renewal", "was_renewed": was_renewed}
+    story.say(114.5, "n1", "lease.holder.expired", term=2, **fields, **HOLDER)
+    story.go_on(200)
+    ((_, summary),) = told(story, "lock_lost")
+    assert ("no leader answered for 10.1 s" in summary) == was_renewed
+
+
 def test_the_first_election_after_an_outage_may_take_some_seconds():
     assert "no leader answered for 14.0 s" in why_lost(without_quorum(), 114, 2)
 

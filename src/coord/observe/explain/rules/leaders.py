@@ -28,6 +28,7 @@ ELECTION: Final = (
     *VOTES, "raft.vote.received", "raft.election.lost", "raft.leader.far", *LEADER_KNOWN,
 )  # fmt: skip
 _NO_QUORUM: Final = ("raft.quorum.lost", "cluster.leader.missing")
+_STUCK: Final = "raft.leader.stuck"
 _ENDED: Final = itemgetter(1)
 _TOGETHER_S: Final = 60.0
 _LEADER_SEARCH_S: Final = 600.0
@@ -208,6 +209,9 @@ def _failover(logs: Logs, cause: Finding, old: str, elected: Event, lost: list[E
     # election. Any other member can learn of the result much later.
     if not (elected.name == LEADER_KNOWN[1] or _follows_promptly(own, elected)):
         return ""
+    # No line shows how much a leader with a stuck disk could still commit, because its followers' disks are enough.
+    if any(one.node == old for one in logs.named(_STUCK, since_s=own.at_s - TIMEOUT_S, until_s=elected.at_s)):
+        return ""
     lost = [one for one in lost if known_until_s(logs, one.node, one.at_s) >= elected.at_s - PROMPT_S]
     # Estimate when writes stopped before the election. That was when half of the voters had lost the old leader, or
     # when that leader itself gave up, whichever came first.
@@ -219,9 +223,6 @@ def _failover(logs: Logs, cause: Finding, old: str, elected: Event, lost: list[E
         starts.append(max(unheard_since_s(own), elected.at_s - TIMEOUT_S))
     if cause.is_down and cause.node == old:
         starts += [one.began_s for one in known_down(logs, cause) if own.at_s <= one.ended_s]
-    for stuck in logs.named("raft.leader.stuck", since_s=own.at_s - TIMEOUT_S, until_s=elected.at_s):
-        if stuck.node == old:
-            starts.append(stuck.at_s - stuck.seconds())
     since_s = min(starts, default=inf)
     is_exact = not cause.is_unwitnessed and cause.kind != "unknown"
     return _pause(elected.at_s - since_s, is_exact=is_exact) if since_s < elected.at_s else ""

@@ -131,9 +131,12 @@ def _outage_before(
     """
     since_s = silent_since_s(logs, expiry)
     half_s = (expiry.number("ttl_s") or expiry.seconds("silent_ms")) / 2
+    # A countdown that began with neither an election nor a renewal may be that of a lease granted after the outage.
+    may_be_new = expiry.line.get("was_renewed") is False and expiry.text("counted_from") != "election"
+    queued_s = 0.0 if may_be_new else _QUEUED_S
 
     def may_have_renewed(fault: Finding, ended_s: float, outage_s: float) -> bool:
-        return ended_s < since_s - _QUEUED_S or (_is_upper_bound(logs, fault) and outage_s - ALIVE_S < half_s)
+        return ended_s < since_s - queued_s or (_is_upper_bound(logs, fault) and outage_s - ALIVE_S < half_s)
 
     outages = [
         (may_have_renewed(one, ended_s, outage_s), one, outage_s)
