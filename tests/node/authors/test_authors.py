@@ -7,7 +7,7 @@ from contextlib import suppress
 
 import pytest
 import trio
-from attrs import define
+from attrs import define, evolve
 
 from coord.client.admin.authors import Author
 from coord.client.admin.writes import AuthorSearch
@@ -134,6 +134,24 @@ def test_a_write_that_nobody_waits_for_has_its_author(how):
         cluster.heal()
         await cluster.advance(2)
         assert await names(cluster, leader, b"k") == ["write:gone"]
+
+    play(scenario, **NEW)
+
+
+def test_a_delete_that_nobody_waits_for_is_logged_with_its_address():
+    async def scenario(cluster):
+        leader, follower, _ = await others(cluster)
+        await named(cluster, leader, "writer").write_many([put(b"k1")])
+        await cluster.advance(1)
+        client = named(cluster, follower, "gone")
+        client.login = evolve(client.login, address="10.0.0.9:5")
+        cluster.cut(leader, follower)
+        client.send([0, int(Op.DELETE_RANGE), None, [b"k", b"l"]])
+        await cluster.advance(0.05)
+        client.node.forwarder.link_lost(cluster.members[leader].member_id)
+        cluster.heal()
+        await cluster.advance(2)
+        assert [line["peer"] for line in cluster.members[follower].host.log.of("client.keys.deleted")] == ["10.0.0.9:5"]
 
     play(scenario, **NEW)
 

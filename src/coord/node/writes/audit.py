@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from enum import IntEnum
-from itertools import chain, islice
+from itertools import chain, islice, repeat
 from typing import Any, Final
 
 from attrs import Factory, define, field
@@ -27,7 +27,7 @@ from coord.node.core.slow_requests import client_of
 from coord.node.leases.losses import Losses
 from coord.node.writes.admin_audit import DONE, Orders
 from coord.node.writes.deletion_lines import KEYS_DELETED, DeletionLines, WritingClient
-from coord.node.writes.waiters import Waiter
+from coord.node.writes.waiters import Abandoned, Waiter
 from coord.observe.events import CONDITIONS, TAKEN_FIELDS
 from coord.protocol.entries import Frame, decode_entry, read_writes
 from coord.protocol.id_run import Ids
@@ -81,6 +81,7 @@ class Audit(Part):
     on_limit_refused: Callable[[str, str], None]
     """Called with the user and the limit when apply has refused a write, received here, for exceeding a user's
     limit."""
+    abandoned: Abandoned
     orders: Orders = field(init=False, default=Factory(lambda self: Orders(self.log, self.outbox), takes_self=True))
 
     def __attrs_post_init__(self) -> None:
@@ -115,7 +116,10 @@ class Audit(Part):
             # This member received the writes, but no client waits for them any more. Decode them from the entry, so
             # that a client cannot escape the audit by disconnecting.
             _, header, body = decode_entry(data)
-            made = [(frame, "", None) for frame in read_writes(header, body)[1]]
+            # Without its address, a client of etcd that deletes another's lock would be taken for the lock's holder.
+            known = [address for (_, _, address), _ in self.abandoned.writers(applied.number, data)]
+            addresses = chain(known, repeat(""))
+            made = [(frame, next(addresses), None) for frame in read_writes(header, body)[1]]
         else:
             if applied.kind in _LEADER_OPERATIONS and self.is_leader():
                 yield from self._log_leaders_entry(applied)

@@ -143,7 +143,7 @@ class Abandoned:
     """Remembers which clients wrote the entries that this member has stopped waiting for.
 
     A follower gives up on an entry when its clients have disconnected or timed out, or when the link to the leader
-    breaks. The entry may be committed anyway, and the authors of its revisions should still be recorded.
+    breaks. The entry may be committed anyway, and its clients should still be recorded as authors, and be logged.
     """
 
     _entries: dict[int, tuple[int, list[tuple[Writer, int]]]] = field(factory=dict)
@@ -161,14 +161,19 @@ class Abandoned:
         while self._frames > ABANDONED_FRAMES_MAX:
             self._frames -= len(self._entries.pop(next(iter(self._entries)))[1])
 
-    def take(self, number: int, data: bytes) -> list[tuple[Writer, int]]:
-        """Remove and return the writers of an abandoned entry, or return an empty list if the entry is unknown."""
+    def writers(self, number: int, data: bytes) -> list[tuple[Writer, int]]:
+        """Return the writers of an abandoned entry, one for each frame, or an empty list if the entry is unknown."""
         # S13: compare the checksum too, because the number is not unique. Other members use the same numbers, and so
         # may an earlier data directory of this member.
         if number not in self._entries or self._entries[number][0] != crc32c(data):
             return []
-        _, writers = self._entries.pop(number)
-        self._frames -= len(writers)
+        return self._entries[number][1]
+
+    def take(self, number: int, data: bytes) -> list[tuple[Writer, int]]:
+        """Return what `writers` returns, and forget the entry."""
+        if writers := self.writers(number, data):
+            del self._entries[number]
+            self._frames -= len(writers)
         return writers
 
 
