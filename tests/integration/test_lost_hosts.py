@@ -67,6 +67,8 @@ def test_a_program_goes_on_after_a_recovery_and_after_the_loss_of_all(
         put(shop, "shop/saved")
         assert one.run("snapshot", "save", str(backup)) == 0
         before = put(shop, "shop/later")
+        # `coord recover` asks the members in this file, which the node brings up to date once a second.
+        until(lambda: "second" in (one.dir / "members.json").read_text(), WAIT_S)
         assert main(["recover", f"--dir={one.dir}", "--yes"]) == 1
         err = capsys.readouterr().err
         assert "still has a quorum: it is running on n1, second" in err
