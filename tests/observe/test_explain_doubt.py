@@ -11,6 +11,7 @@ import pytest
 from coord.node.identity.hello_check import clone_error
 from coord.observe.explain.clocks import _likeliest, _offsets
 from coord.observe.explain.event import show_second, show_time
+from coord.reasons import ReasonCode
 
 from .test_explain_evidence import Line, kinds, read
 
@@ -789,6 +790,17 @@ def test_a_gap_after_a_start_does_not_make_a_later_death_a_failed_start() -> Non
     story.seq["n1"] = served_seq  # by chance, the numbers go on where the first process has stopped
     story.say(20, "n1", "node.process.failed", error="DiskError")
     assert story.kinds == ["member_died"]
+
+
+def test_a_paused_leader_does_not_date_the_election_that_it_hears_of_on_waking() -> None:
+    story = Story(3)
+    story.say(20, "n1", "raft.leader.lost", leader="a", reason_code=ReasonCode.OTHER_CANDIDATE, term=3)
+    story.say(20, "n1", "raft.leader.found", leader="c", term=3)
+    story.say(20, "n1", "loop.wake.delayed", ms=5000, term=3)
+    story.lose_log("n2")
+    story.lose_log("n3")
+    assert "n1 did not run for 5.0 s" in story.text
+    assert "Writes paused" not in story.text
 
 
 def test_a_removed_member_that_starts_is_not_back() -> None:

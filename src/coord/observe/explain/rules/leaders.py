@@ -10,6 +10,7 @@ from typing import Final
 
 from coord.observe.explain.event import Event, listed, span
 from coord.observe.explain.logs import Finding, Logs
+from coord.observe.explain.rules.downtimes import is_read_late
 from coord.observe.explain.rules.leaderless import known_down, known_until_s, leaderless_spans
 from coord.observe.explain.rules.outages import (
     ALMOST_TIMEOUT_S,
@@ -206,8 +207,8 @@ def _failover(logs: Logs, cause: Finding, old: str, elected: Event, lost: list[E
     """Return a sentence on how long writes paused before an election, or "" if the logs do not show it."""
     own = next((one for one in lost if one.node == elected.node), elected)
     # The event `elected` dates the end of the election only if the winner logged it, or a member that took part in the
-    # election. Any other member can learn of the result much later.
-    if not (elected.name == LEADER_KNOWN[1] or _follows_promptly(own, elected)):
+    # election. Any other member can learn of the result much later, and so can one that has just resumed from a stall.
+    if not (elected.name == LEADER_KNOWN[1] or (_follows_promptly(own, elected) and not is_read_late(logs, elected))):
         return ""
     # No line shows how much a leader with a stuck disk could still commit, because its followers' disks are enough.
     if any(one.node == old for one in logs.named(_STUCK, since_s=own.at_s - TIMEOUT_S, until_s=elected.at_s)):
