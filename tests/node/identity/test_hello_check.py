@@ -357,6 +357,22 @@ def test_only_a_fresh_answer_proves_an_old_boot(boot_before: int, code: RefusalC
     assert code_of(recheck_hello(HELLO, before, now, responder)) is code
 
 
+@pytest.mark.parametrize(
+    ("hello", "bootstrap_id", "code"),
+    [
+        pytest.param({}, 0, None, id="it is dialed by its id"),
+        pytest.param({"to": 0}, 0, RefusalCode.UNKNOWN_MEMBER, id="the dialer does not know it"),
+        pytest.param({"cluster_id": 0}, 0, RefusalCode.UNKNOWN_MEMBER, id="the dialer has no cluster"),
+        pytest.param({}, FLAGS, RefusalCode.UNKNOWN_MEMBER, id="a founder knows all members"),
+    ],
+)
+def test_a_joining_node_accepts_the_leader_after_it_has_met_a_follower(
+    hello: dict[str, int], bootstrap_id: int, code: RefusalCode | None
+) -> None:
+    joining = evolve(UNFOUNDED, bootstrap_id=bootstrap_id, members={N3: member(N3)})
+    assert code_of(check_hello(evolve(HELLO, **hello), joining)) is code
+
+
 def test_a_rolled_back_member_is_refused_until_it_takes_a_new_incarnation() -> None:
     local = evolve(LOCAL, rolled_back={N2: (102,)}, has_majority_without=lambda member: False)
     assert code_of(check_hello(HELLO, local)) is RefusalCode.OLD_BOOT

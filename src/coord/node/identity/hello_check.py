@@ -396,6 +396,9 @@ def _check_sender(hello: Hello, local: LocalView, responder: Responder | None) -
     # of which may be the leader. The cluster id rules out misconfiguration, but only TLS keeps impostors out: see
     # `check_certificate_names`.
     is_vouched_for = bool(hello.cluster_id and hello.cluster_id == local.cluster_id)
+    # A node that is joining has no cluster id yet, and knows only the members that it has met. For that node, the proof
+    # is that a member of a cluster has dialed it by the id that it was assigned.
+    is_vouched_for |= not (local.cluster_id or local.bootstrap_id) and bool(hello.cluster_id and hello.to)
     if local.members and member not in local.members and not is_vouched_for:
         return Refusal(
             RefusalCode.UNKNOWN_MEMBER,
