@@ -579,7 +579,7 @@ def test_a_cut_does_not_last_because_the_log_of_one_witness_stops(linked: str, i
 
 @pytest.mark.parametrize(
     ("node", "at_s", "ms", "is_cut"),
-    [("n2", 9.5, 6000, False), ("n2", 9.5, 1000, True), ("n2", 8, 6000, True), ("n3", 9.5, 6000, True)],
+    [("n2", 9.5, 6000, False), ("n2", 9.5, 1000, True), ("n2", 6, 6000, True), ("n3", 9.5, 6000, True)],
 )
 def test_a_link_that_a_long_pause_has_left_dead_shows_no_cut(node: str, at_s: float, ms: int, is_cut: bool) -> None:
     story = Story(3)
@@ -790,6 +790,17 @@ def test_a_gap_after_a_start_does_not_make_a_later_death_a_failed_start() -> Non
     story.seq["n1"] = served_seq  # by chance, the numbers go on where the first process has stopped
     story.say(20, "n1", "node.process.failed", error="DiskError")
     assert story.kinds == ["member_died"]
+
+
+def test_a_link_that_a_series_of_stalls_has_left_dead_shows_no_cut() -> None:
+    story = Story(3)
+    story.say(4, "n2", "loop.wake.delayed", ms=900, began=True)
+    ended = {"condition": "loop.wake.delayed", "began_seq": story.seq["n2"], "count": 4, "lasted_ms": 4500}
+    story.say(13, "n2", "peer.link.lost", "n1", direction="out", end="silent")
+    story.say(13.1, "n2", "peer.link.opened", "n1", boot=1)
+    story.say(14, "n2", "log.condition.ended", ms=900, quiet_ms=5500, **ended)
+    story.go_on(30)
+    assert story.kinds == ["member_paused"]
 
 
 def test_a_paused_leader_does_not_date_the_election_that_it_hears_of_on_waking() -> None:

@@ -49,15 +49,14 @@ def test_an_outage_is_only_a_possible_cause_if_another_leader_has_served_since(n
     assert (f"{UNKNOWN}. n2 had a fault around that time." in summary) != is_blamed
 
 
-@pytest.mark.parametrize("was_renewed", [True, False])
-def test_an_outage_is_not_blamed_for_a_lease_that_may_have_been_granted_just_after_it(was_renewed):
+@pytest.mark.parametrize(("renewed_s", "is_blamed"), [(110.15, True), (110.4, False)])
+def test_an_outage_is_not_blamed_for_a_lease_that_may_have_been_granted_just_after_it(renewed_s, is_blamed):
     story = without_quorum()
     story.say(110.1, "n1", "raft.election.won", term=2)
-    fields = {"silent_ms": 4000, "counted_from": "renewal", "was_renewed": was_renewed}
-    story.say(114.5, "n1", "lease.holder.expired", term=2, **fields, **HOLDER)
+    story.say(renewed_s + 4, "n1", "lease.holder.expired", term=2, silent_ms=4000, counted_from="renewal", **HOLDER)
     story.go_on(200)
     ((_, summary),) = told(story, "lock_lost")
-    assert ("no leader answered for 10.1 s" in summary) == was_renewed
+    assert ("no leader answered for 10.1 s" in summary) == is_blamed
 
 
 def test_the_first_election_after_an_outage_may_take_some_seconds():
@@ -75,6 +74,25 @@ def without_leader():
     story.names.remove("n2")
     story.lose_log("n2")
     return story
+
+
+def test_an_election_ends_an_outage_although_its_winner_is_gone_a_moment_later():
+    story = without_leader()
+    story.say(100, "n3", "raft.leader.lost", leader="b", reason=UNHEARD, term=2)
+    story.say(130, "n3", "raft.election.won", term=3)
+    story.say(130.01, "n3", "raft.leader.lost", leader="c", term=3)
+    story.say(140, "n3", "raft.leader.lost", leader="b", reason=UNHEARD, term=3)
+    assert "no leader answered for 10.0 s" in why_lost(story, 140, 4)
+
+
+@pytest.mark.parametrize(("cut_off", "is_named"), [("", True), ("n3", False)])
+def test_a_cut_is_named_for_a_later_expiry_only_if_all_its_witnesses_still_log(cut_off, is_named):
+    story = Story(3)
+    for name in ("n1", "n3"):
+        story.say(20, name, "peer.link.lost", "n2", direction="in", end="silent")
+    story.say(25, "n3", "wal.segment.rolled")
+    story.names = [name for name in story.names if name != cut_off]
+    assert ("n2 had a fault" in why_lost(story, 100, 2, "renewal")) == is_named
 
 
 @pytest.mark.parametrize(("lost_s", "outage_s"), [(100, 41), (130, 11), (139.5, None), (None, None)])

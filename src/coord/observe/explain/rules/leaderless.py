@@ -141,6 +141,11 @@ def _absences(logs: Logs) -> Iterator[Absence]:
             yield from known_down(logs, down)
 
 
+def _is_same_span(logs: Logs, ended_s: float, began_s: float) -> bool:
+    """Return whether a leaderless period continues the one before. It does not if a leader was elected in between."""
+    return began_s < ended_s + _JOINED_S and not logs.named(LEADER_KNOWN[1], since_s=ended_s, until_s=began_s)
+
+
 def leaderless_spans(logs: Logs) -> list[tuple[float, float]]:
     """Return the (start, end) of each period in which at least half of the voters were down or had no leader.
 
@@ -156,7 +161,7 @@ def leaderless_spans(logs: Logs) -> list[tuple[float, float]]:
         voters = logs.voters(at_s)
         if voters and len(voters) <= 2 * sum(absent[voter] > 0 for voter in voters):
             if began_s is None:
-                began_s = spans.pop()[0] if spans and at_s < spans[-1][1] + _JOINED_S else at_s
+                began_s = spans.pop()[0] if spans and _is_same_span(logs, spans[-1][1], at_s) else at_s
         elif began_s is not None:
             spans.append((began_s, at_s))
             began_s = None

@@ -22,6 +22,8 @@ _ELECTION_S: Final = 5.0
 """A new leader may be elected up to this long after a fault has ended."""
 _QUEUED_S: Final = 1.0
 """A renewal that has waited for the end of a fault arrives within this time."""
+_AT_ONCE_S: Final = 0.1
+"""A renewal that follows the end of an outage within this time is taken to have waited for that end."""
 _COMMIT_S_MAX: Final = 60.0
 _REFUSALS_MAX: Final = 200
 """At most this many refused requests before a lease expiry are examined as its possible cause."""
@@ -97,7 +99,11 @@ def _has_lasted(logs: Logs, fault: Finding, until_s: float) -> bool:
     """
     if fault.ended_s < inf:
         return fault.ended_s >= until_s
-    return any(one.at_s >= until_s - _ELECTION_S for one in fault.events) or logs.would_show_end(fault, until_s)
+    if any(one.at_s >= until_s - _ELECTION_S for one in fault.events):
+        return True
+    # A network fault has no end as long as one of its witnesses has logged none, whatever the others have seen.
+    has_lost_witness = fault.links and any(logs.coverage.last_s(one.node) < until_s for one in fault.events)
+    return not has_lost_witness and logs.would_show_end(fault, until_s)
 
 
 def _is_upper_bound(logs: Logs, fault: Finding) -> bool:
@@ -131,9 +137,8 @@ def _outage_before(
     """
     since_s = silent_since_s(logs, expiry)
     half_s = (expiry.number("ttl_s") or expiry.seconds("silent_ms")) / 2
-    # A countdown that began with neither an election nor a renewal may be that of a lease granted after the outage.
-    may_be_new = expiry.line.get("was_renewed") is False and expiry.text("counted_from") != "election"
-    queued_s = 0.0 if may_be_new else _QUEUED_S
+    # Unless the countdown began with an election, the lease may have been granted only after the outage.
+    queued_s = _QUEUED_S if expiry.text("counted_from") == "election" else _AT_ONCE_S
 
     def may_have_renewed(fault: Finding, ended_s: float, outage_s: float) -> bool:
         return ended_s < since_s - queued_s or (_is_upper_bound(logs, fault) and outage_s - ALIVE_S < half_s)

@@ -87,9 +87,16 @@ def _is_explained(logs: Logs, outage: Outage) -> bool:
 
 
 def _may_be_stale(logs: Logs, outage: Outage) -> bool:
-    """Return whether a link fell silent just after its witness had stalled for so long that the peer had closed it."""
-    stalls = logs.named(*STALLS, since_s=outage.began_s - TIMEOUT_S, until_s=outage.began_s + PROMPT_S)
-    return any(one.node == outage.events[0].node and one.seconds() >= PEER_PING_TIMEOUT_S for one in stalls)
+    """Return whether a link fell silent just after its witness had stalled for so long that the peer had closed it.
+
+    A series of shorter stalls can have that effect too. Its last line has the time of its last stall.
+    """
+    stalls = logs.named(*STALLS, since_s=outage.began_s - PEER_PING_TIMEOUT_S, until_s=outage.began_s + PROMPT_S)
+    return any(
+        one.seconds() >= (_STALL_S_MIN if one.number("count") > 1 else PEER_PING_TIMEOUT_S)
+        for one in stalls
+        if one.node == outage.events[0].node
+    )
 
 
 def _has_arrived(logs: Logs, dial: Event) -> bool:
