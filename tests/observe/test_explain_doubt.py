@@ -579,7 +579,7 @@ def test_a_cut_does_not_last_because_the_log_of_one_witness_stops(linked: str, i
 
 @pytest.mark.parametrize(
     ("node", "at_s", "ms", "is_cut"),
-    [("n2", 9.5, 6000, False), ("n2", 9.5, 1000, True), ("n2", 6, 6000, True), ("n3", 9.5, 6000, True)],
+    [("n2", 9.5, 6000, False), ("n2", 9.5, 1000, True), ("n2", 8, 6000, True), ("n3", 9.5, 6000, True)],
 )
 def test_a_link_that_a_long_pause_has_left_dead_shows_no_cut(node: str, at_s: float, ms: int, is_cut: bool) -> None:
     story = Story(3)

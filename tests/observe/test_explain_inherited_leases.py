@@ -59,6 +59,26 @@ def test_an_outage_is_not_blamed_for_a_lease_that_may_have_been_granted_just_aft
     assert ("no leader answered for 10.1 s" in summary) == is_blamed
 
 
+@pytest.mark.parametrize(("ago_ms", "is_blamed"), [(100, True), (1000, False)])
+def test_a_refusal_is_not_blamed_if_the_holder_had_given_up_before(ago_ms, is_blamed):
+    story = Story()
+    story.say(100.5, "n2", "client.read.denied", **REFUSAL)
+    story.say(101, "n2", "client.session.lost", cause="unanswered", ago_ms=ago_ms, **HOLDER)
+    assert ("The renewals were refused" in why_lost(story, 100, 2)) == is_blamed
+
+
+def test_a_member_was_not_down_while_one_link_to_it_was_silent_and_another_still_worked():
+    story = Story(3)
+    story.say(50, "n2", "raft.election.won", term=2)
+    story.say(100, "n3", "raft.leader.lost", leader="b", reason=UNHEARD, term=2)
+    story.say(102, "n3", "peer.link.lost", "n2", direction="in", end="silent")
+    story.say(110, "n1", "peer.link.lost", "n2", direction="in", end="broken")
+    story.say(110, "n1", "peer.process.gone", "n2")
+    story.say(110, "n1", "raft.leader.lost", leader="b", term=2)
+    story.start(130, "n2", boot=2)
+    assert "no leader answered for 3.0 s" in why_lost(story, 113, 3)
+
+
 def test_the_first_election_after_an_outage_may_take_some_seconds():
     assert "no leader answered for 14.0 s" in why_lost(without_quorum(), 114, 2)
 

@@ -108,7 +108,10 @@ def known_down(logs: Logs, finding: Finding) -> Iterator[Absence]:
     ended_s = min(ended_s, _untold_run_s(logs, name, began_s, ended_s))
     # Start at the first event that shows the fault. Before that, the member's links were only silent, so it may still
     # have been running behind a partition.
-    signs_s = (one.at_s - (one.seconds() if one.name in STALLS else 0) for one in finding.events)
+    # A link that broke had not timed out, so the member had outlived the links that timed out earlier.
+    has_broken = any(one.text("end") == "broken" for one in finding.events)
+    signs = [one for one in finding.events if not (has_broken and one.text("end") == "silent")]
+    signs_s = (one.at_s - (one.seconds() if one.name in STALLS else 0) for one in signs)
     since_s = max(began_s, min(signs_s))
     known_s = known_until_s(logs, name, since_s) if finding.is_unwitnessed else inf
     yield Absence(name, since_s, min(ended_s, known_s, logs.coverage.whole_until(name, began_s)))

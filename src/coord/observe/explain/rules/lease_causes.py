@@ -43,6 +43,8 @@ def reason_of_expiry(logs: Logs, expiry: Event, report: Event | None, leaderless
     """Return why a lease expired. `report` is what its holder has said about that, if anything."""
     said = report.text("cause") if report else ""
     refusal, is_certain = _refusal_of(logs, expiry, report, leaderless)
+    if report and refusal and last_ttl(report).ended_s < refusal.at_s:
+        is_certain = False  # The holder had already given up, and its last renewals were only refused afterwards.
     # A refused connection has no user, and may only have timed out. So it counts only if the holder says the same.
     is_vague = refusal is not None and refusal.name == "client.connection.refused"
     if not is_certain and said not in (("refused",) if is_vague else ("", "refused", "unanswered")):

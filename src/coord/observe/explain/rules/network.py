@@ -93,7 +93,8 @@ def _may_be_stale(logs: Logs, outage: Outage) -> bool:
     """
     stalls = logs.named(*STALLS, since_s=outage.began_s - PEER_PING_TIMEOUT_S, until_s=outage.began_s + PROMPT_S)
     return any(
-        one.seconds() >= (_STALL_S_MIN if one.number("count") > 1 else PEER_PING_TIMEOUT_S)
+        (one.number("count") > 1 and one.seconds() >= _STALL_S_MIN)
+        or (one.at_s >= outage.began_s - TIMEOUT_S and one.seconds() >= PEER_PING_TIMEOUT_S)
         for one in stalls
         if one.node == outage.events[0].node
     )
