@@ -69,14 +69,14 @@ def test_a_refusal_is_not_blamed_if_the_holder_had_given_up_before(ago_ms, is_bl
 
 def test_a_member_was_not_down_while_one_link_to_it_was_silent_and_another_still_worked():
     story = Story(3)
-    story.say(50, "n2", "raft.election.won", term=2)
-    story.say(100, "n3", "raft.leader.lost", leader="b", reason=UNHEARD, term=2)
-    story.say(102, "n3", "peer.link.lost", "n2", direction="in", end="silent")
-    story.say(110, "n1", "peer.link.lost", "n2", direction="in", end="broken")
-    story.say(110, "n1", "peer.process.gone", "n2")
-    story.say(110, "n1", "raft.leader.lost", leader="b", term=2)
-    story.start(130, "n2", boot=2)
-    assert "no leader answered for 3.0 s" in why_lost(story, 113, 3)
+    story.say(102, "n3", "peer.link.lost", "n1", direction="in", end="silent")
+    story.say(104, "n2", "peer.link.lost", "n1", direction="in", end="broken")
+    story.say(104, "n2", "peer.process.gone", "n1")
+    story.say(104, "n2", "raft.leader.lost", leader="a")
+    story.say(105, "n2", "raft.election.won", term=2)
+    restart(story, 130, "n1", 101, uptime_ms=1000)
+    story.go_on(200)
+    assert "Writes paused for 1.2 s" in story.text
 
 
 def test_the_first_election_after_an_outage_may_take_some_seconds():
