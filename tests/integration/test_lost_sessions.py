@@ -126,6 +126,16 @@ def test_refused_renewals_are_named_by_the_command_and_by_the_node(node: NodePro
             root.user_add(user, "pw")
             root.user_grant(user, "root" if user == "root" else "mail")
         root.auth_enable()
+        # These come first, because the holders below can use up the ten refusals that a node logs in a second.
+        with grpc.insecure_channel(node.endpoint) as channel:
+            renew = channel.stream_stream("/etcdserverpb.Lease/LeaseKeepAlive")
+            for metadata in (None, [("token", "x.y")]):
+                with pytest.raises(grpc.RpcError):
+                    next(renew(iter([write("LeaseKeepAliveRequest", [0xABC])]), timeout=TIMEOUT_S, metadata=metadata))
+        denied = node.wait_for_event("client.read.denied", user="", operation="lease_keep_alive")
+        assert ([int(lease, 16) for lease in denied["leases"]], denied["client"][:4]) == ([0xABC], "grpc")
+        node.wait_for_event("client.login.refused", user="")
+
         for user, refuse, text in (
             ("revoked", lambda: root.user_revoke("revoked", "mail"), "permission denied"),
             ("changed", lambda: root.user_password("changed", "new"), "etcdserver: "),
@@ -142,12 +152,3 @@ def test_refused_renewals_are_named_by_the_command_and_by_the_node(node: NodePro
             assert denied["client"]
             assert [int(lease, 16) for lease in denied["leases"]] == [held.lease]
         node.wait_for_event(LOST, user="revoked", cause="refused")
-
-    with grpc.insecure_channel(node.endpoint) as channel:
-        renew = channel.stream_stream("/etcdserverpb.Lease/LeaseKeepAlive")
-        for metadata in (None, [("token", "x.y")]):
-            with pytest.raises(grpc.RpcError):
-                next(renew(iter([write("LeaseKeepAliveRequest", [0xABC])]), timeout=TIMEOUT_S, metadata=metadata))
-    denied = node.wait_for_event("client.read.denied", user="", operation="lease_keep_alive")
-    assert ([int(lease, 16) for lease in denied["leases"]], denied["client"][:4]) == ([0xABC], "grpc")
-    node.wait_for_event("client.login.refused", user="")
