@@ -168,6 +168,7 @@ def test_only_the_newest_abandoned_entries_are_remembered_and_only_by_their_byte
         add(number)
     assert abandoned.take(1, b"entry") == abandoned.take(2, b"of another member") == []
     assert abandoned.take(2, b"entry") == [(("c2", "", ""), 1)]
+    assert abandoned.take(2, b"entry") == []
     add(4)
     assert abandoned.take(3, b"entry"), "an entry that was taken still counts against the bound"
 

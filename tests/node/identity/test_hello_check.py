@@ -357,6 +357,11 @@ def test_only_a_fresh_answer_proves_an_old_boot(boot_before: int, code: RefusalC
     assert code_of(recheck_hello(HELLO, before, now, responder)) is code
 
 
+def test_a_restart_during_the_probe_hides_no_other_refusal() -> None:
+    now = evolve(LOCAL, peers={}, removed=frozenset({N2}))
+    assert code_of(recheck_hello(HELLO, LOCAL, now, None)) is RefusalCode.REMOVED
+
+
 @pytest.mark.parametrize(
     ("hello", "bootstrap_id", "code"),
     [
