@@ -316,10 +316,7 @@ async def two_members_are_rolled_back_to_before_a_move(cluster: Cluster) -> None
     await cluster.advance(0.5)
     for name in (intact, later):
         await cluster.kill(name)
-    for name, copy in copies.items():
-        await _roll_back(cluster, name, copy)
-    await _start_all(cluster, one, other)
-    await cluster.advance(3.0)
+    await _start_rolled_back(cluster, copies)
     cluster.pause(one)
     await cluster.start(intact)
     await cluster.advance(2.0)
@@ -340,10 +337,7 @@ async def a_member_returns_to_the_address_on_two_rolled_back_disks(cluster: Clus
     await _write(cluster, intact)
     await cluster.advance(0.5)
     await cluster.kill(intact)
-    for name, copy in copies.items():
-        await _roll_back(cluster, name, copy)
-    await _start_all(cluster, one, other)
-    await cluster.advance(3.0)
+    await _start_rolled_back(cluster, copies)
     cluster.pause(one)
     settings = cluster.members[intact].host.settings
     listed, settings.moved_to = settings.moved_to, ""
@@ -443,6 +437,14 @@ async def _transfer_leadership(cluster: Cluster, name: str) -> None:
     member = cluster.node(name).member_id
     while cluster.leader_now() != name:
         await cluster.connection(await cluster.leader()).request(Method.MOVE_LEADER, [member], timeout_s=10.0)
+
+
+async def _start_rolled_back(cluster: Cluster, copies: dict[str, SimHost]) -> None:
+    """Put these disks back, and let their members run for long enough to meet each other."""
+    for name, copy in copies.items():
+        await _roll_back(cluster, name, copy)
+    await _start_all(cluster, *copies)
+    await cluster.advance(3.0)
 
 
 async def _move(cluster: Cluster, operator: Operator, name: str) -> None:

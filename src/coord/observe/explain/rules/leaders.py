@@ -29,7 +29,6 @@ ELECTION: Final = (
     *VOTES, "raft.vote.received", "raft.election.lost", "raft.leader.far", *LEADER_KNOWN,
 )  # fmt: skip
 _NO_QUORUM: Final = ("raft.quorum.lost", "cluster.leader.missing")
-_STUCK: Final = "raft.leader.stuck"
 _ENDED: Final = itemgetter(1)
 _TOGETHER_S: Final = 60.0
 _LEADER_SEARCH_S: Final = 600.0
@@ -211,7 +210,8 @@ def _failover(logs: Logs, cause: Finding, old: str, elected: Event, lost: list[E
     if not (elected.name == LEADER_KNOWN[1] or (_follows_promptly(own, elected) and not is_read_late(logs, elected))):
         return ""
     # No line shows how much a leader with a stuck disk could still commit, because its followers' disks are enough.
-    if any(one.node == old for one in logs.named(_STUCK, since_s=own.at_s - TIMEOUT_S, until_s=elected.at_s)):
+    stuck = logs.named("raft.leader.stuck", since_s=own.at_s - TIMEOUT_S, until_s=elected.at_s)
+    if any(one.node == old for one in stuck):
         return ""
     lost = [one for one in lost if known_until_s(logs, one.node, one.at_s) >= elected.at_s - PROMPT_S]
     # Estimate when writes stopped before the election. That was when half of the voters had lost the old leader, or
