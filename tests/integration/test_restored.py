@@ -114,7 +114,9 @@ def test_one_restored_and_two_empty_nodes_have_everything(cluster: ProcessCluste
             restore(cluster, "n1", tmp_path / "file")
             cluster["n1"].spawn()
             cluster["n1"].wait_ready()
-            assert cluster["n1"].wait_for_event("node.cluster.restored")["revision"] > last
+            restored = cluster["n1"].wait_for_event("node.cluster.restored")
+            assert restored["revision"] > last
+            assert restored["index"] == cluster["n1"].wait_for_event("raft.state.restored")["applied"]
             assert client.get("of a dead owner") is not None, "its owner has the full time to renew it"
             assert client.revision > last, "no client sees the revision fall"
             with pytest.raises(Compacted):

@@ -211,7 +211,7 @@ def test_a_power_cut_may_have_taken_the_lines_of_a_finished_start(fields, has_pa
     story = Story(2)
     story.lose_log("n1")
     story.start(100, "n2", boot=2)
-    del story.lines[-2:]
+    story.lines.pop()
     story.start(120, "n2", boot=3)
     story.say(120, "n2", "node.downtime.measured", boot=3, ms=17_000, state="serving", cluster_id="c1", **fields)
     story.say(120.1, "n2", "raft.election.won", term=3)

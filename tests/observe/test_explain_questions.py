@@ -60,6 +60,18 @@ def test_a_refusal_just_after_a_restore_is_no_certain_cause_under_a_later_leader
     assert [one.facts.cause.why for one in explainer.incidents() if one.kind == "lock_lost"] == [why]
 
 
+@pytest.mark.parametrize(
+    ("granted_index", "elected_s", "why"),
+    [(900, 14, "restore"), (901, 14, "unknown"), (None, 14, "unknown"), (900, 17, "unknown")],
+)
+def test_a_lease_from_the_backup_can_outlive_the_first_leader(granted_index, elected_s, why):
+    restored, first = RESTORE
+    elected = "raft.election.won", {"term": 5, "ts": show_time(1e9 + elected_s)}
+    fields = {"counted_from": "election", "granted_index": granted_index, "ts": show_time(1e9 + elected_s + 10)}
+    _, explainer = explained(changed(restored, index=900), first, elected, changed(EXPIRY, term=5, **fields))
+    assert [one.facts.cause.why for one in explainer.incidents() if one.kind == "lock_lost"] == [why]
+
+
 def test_a_report_is_quoted_beside_the_expiry_of_its_own_users_lease():
     (summary,), _ = explained(EXPIRY, REPORT)
     assert summary.endswith('without a renewal. The holder says: "it slept".')

@@ -117,7 +117,9 @@ _error("node.cluster.stopped",
        "This member has stopped serving clients, because another cluster was chosen to serve instead of its own. "
        "Its data is kept.",
        stopped=ID, chosen=ID, reason=TEXT, remedy=TEXT)
-_info("node.cluster.restored", "The node is starting for the first time after a restore or a recovery.", revision=INT)
+_info("node.cluster.restored",
+      "The node is starting for the first time after a restore or a recovery. Its log continues after `index`.",
+      revision=INT, index=INT)
 _warn("node.cluster.resumed",
       "This member had stopped in favor of another cluster, but its own cluster has now been chosen. The member is "
       "serving again, and the other cluster stops.",
@@ -580,8 +582,8 @@ _warn("backup.schedule.late",
 # Leases and watches.
 _info("lease.clock.started",
       "This leader has started counting down all leases, each from its full TTL or from its checkpointed remaining "
-      "time.",
-      leases=INT, checkpointed=INT)
+      "time. It has applied the log up to `index`.",
+      leases=INT, checkpointed=INT, index=INT)
 _debug("lease.checkpoint.proposed",
        "Some leases missed a renewal. The leader checkpoints their remaining time, so that a new leader can continue "
        "the countdown.",
@@ -595,9 +597,10 @@ _info("lease.holder.expired",
       "lost their last one. `names` lists everything that the lease held, by the names that programs use. The lease "
       "was not renewed for `silent_ms`. `counted_from` says since when: the last `renewal` or, as a lower bound, this "
       "leader's `election` or the previous leader's `checkpoint`. The leader itself stalled for `stalled_ms` of that "
-      "time. `was_renewed` says whether this leader ever renewed the lease.",
-      lease=ID, client=TEXT, user=TEXT, peer=TEXT, ttl_s=INT, silent_ms=FLOAT, counted_from=TEXT, stalled_ms=FLOAT,
-      was_renewed=BOOL, **LOSS_FIELDS, keys=INT)
+      "time. `was_renewed` says whether this leader ever renewed the lease. The log entry at `granted_index` granted "
+      "the lease.",
+      lease=ID, client=TEXT, user=TEXT, peer=TEXT, ttl_s=INT, granted_index=INT, silent_ms=FLOAT, counted_from=TEXT,
+      stalled_ms=FLOAT, was_renewed=BOOL, **LOSS_FIELDS, keys=INT)
 _warn("lease.mass.expired",
       "Too many leases expired at once to log each one. `leases` is their number, and `holders` is how many of them "
       "held locks.",

@@ -147,6 +147,8 @@ def test_an_expiry_is_logged_with_its_holder_and_many_are_summed_up() -> None:
         ]
         assert lines[1]["counted_from"] == "renewal"
         assert 3000 <= lines[1]["silent_ms"] < 3500
+        assert 0 < logged(cluster, "lease.clock.started")[-1]["index"] < lines[1]["granted_index"]
+        assert lines[1]["granted_index"] < lines[0]["granted_index"]
         async with trio.open_nursery() as nursery:
             for _ in range(50):
                 nursery.start_soon(bob.lease_grant, 2)

@@ -123,6 +123,10 @@ class LeaseTable:
         granted = self._granted.get(lease)
         return granted is not None and granted <= index
 
+    def granted_index(self, lease: int) -> int:
+        """Return the index of the log entry that granted a lease, which must exist."""
+        return self._granted[lease]
+
     def ttl_s(self, lease: int) -> int | None:
         """Return the granted TTL, or None if there is no such lease."""
         return self._ttl.get(lease)

@@ -55,6 +55,7 @@ class _Expiry:
     lease: int
     holder: Holder | None
     ttl_s: int
+    granted_index: int
     silence: Silence
     losses: Losses
     keys: int
@@ -140,7 +141,8 @@ class ExpiryLog:
             losses.unexamined += len(prefixes[share:])
             holder = machine.lease_holder(lease)
             ttl_s = machine.lease_ttl(lease)
-            self._ending[lease] = _Expiry(lease, holder, ttl_s, silence, losses, leases.key_count(lease))
+            granted_index = leases.granted_index(lease)
+            self._ending[lease] = _Expiry(lease, holder, ttl_s, granted_index, silence, losses, leases.key_count(lease))
 
     def _losses(self, lease: int, keys: Iterable[bytes], roles: _Roles) -> Losses:
         locks = self.machine.locks
@@ -206,6 +208,7 @@ class ExpiryLog:
             user=(holder and holder.user) or None,
             peer=holder and holder.address,
             ttl_s=one.ttl_s,
+            granted_index=one.granted_index,
             silent_ms=round(silence.silent_s * 1000),
             counted_from=silence.counted_from,
             stalled_ms=round(silence.stalled_s * 1000),

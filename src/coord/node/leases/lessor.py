@@ -231,7 +231,12 @@ class Lessor(Part):
                 wait_s = ttl_s * _RENEWED_WITHIN if led_s > ttl_s * _RENEWED_WITHIN else led_s / 8
             self._set(lease, now + (remaining_s or ttl_s))
             self._timers.set(lease, now + wait_s)
-        self.log("lease.clock.started", leases=len(self._deadlines), checkpointed=len(self._with_checkpoint))
+        self.log(
+            "lease.clock.started",
+            leases=len(self._deadlines),
+            checkpointed=len(self._with_checkpoint),
+            index=self.machine.applied_index,
+        )
 
     def demote(self) -> None:
         """Discard all deadlines and stop renewing, because only the current leader decides when leases expire."""

@@ -36,7 +36,7 @@ class RestoreTime(Part):
     def __attrs_post_init__(self) -> None:
         lineage = self.env.directory.lineage
         if not lineage.restored_ms and 0 < lineage.first_index == self.machine.applied_index:
-            self.log("node.cluster.restored", revision=self.machine.revision)
+            self.log("node.cluster.restored", revision=self.machine.revision, index=lineage.first_index)
             self._note(0)
 
     def time_ms(self) -> int:

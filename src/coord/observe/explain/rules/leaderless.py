@@ -8,12 +8,13 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterator
+from itertools import pairwise
 from math import inf
 from typing import Final, NamedTuple
 
-from coord.observe.explain.event import DOWNTIME, STARTED
+from coord.observe.explain.event import DOWNTIME, ERRORS, HOST_ENDED, STARTED
 from coord.observe.explain.logs import Finding, Logs
-from coord.observe.explain.rules.downtimes import GONE, STALLS, has_booted
+from coord.observe.explain.rules.downtimes import GONE, STALLS, has_booted, is_failed_start
 from coord.observe.explain.rules.outages import LEADER_KNOWN, PROMPT_S, TIMEOUT_S, unheard_since_s
 from coord.reasons import ReasonCode
 
@@ -30,6 +31,16 @@ class Absence(NamedTuple):
     member: str
     began_s: float
     ended_s: float
+
+
+def _untold_run_s(logs: Logs, node: str, since_s: float, until_s: float) -> float:
+    """Return the first start in this period that another start follows without a logged failure, or else `until_s`.
+
+    A process that is killed can lose all but its first lines, so it may have served.
+    """
+    named = logs.named(STARTED, *ERRORS, HOST_ENDED, since_s=since_s, until_s=until_s)
+    steps = [one for one in named if one.node == node and (one.name == STARTED or is_failed_start(logs, one))]
+    return next((one.at_s for one, then in pairwise(steps) if one.name == then.name == STARTED), until_s)
 
 
 def known_until_s(logs: Logs, node: str, at_s: float) -> float:
@@ -55,8 +66,9 @@ def _without_leader(logs: Logs) -> Iterator[Absence]:
         # The member has lost its leader or has restarted, so a period without a leader begins. Skip an event that names
         # neither a leader nor voters, because it comes from a member that is still joining and has no vote yet.
         elif event.text("leader") or event.texts("voters"):
-            known_s = max(at_s, known_until_s(logs, node, at_s))
-            yield Absence(node, unheard_since_s(event), min(found_s.get(node, inf), known_s))
+            until_s = min(found_s.get(node, inf), max(at_s, known_until_s(logs, node, at_s)))
+            next_run_s = logs.coverage.run_at(node, at_s)[1]
+            yield Absence(node, unheard_since_s(event), _untold_run_s(logs, node, next_run_s, until_s))
 
 
 def _complaints(logs: Logs) -> Iterator[Absence]:
@@ -77,18 +89,6 @@ def _has_no_process(finding: Finding) -> bool:
     return finding.is_down or (finding.kind in ("start_failed", "disk_lost") and bool(finding.away))
 
 
-def _untold_run_s(logs: Logs, name: str, since_s: float, until_s: float) -> float:
-    """Return from when a member may have served in a period in which its log shows only starts, or infinity.
-
-    A killed process can lose all but its first lines. The member then comes back in a term that its log does not show.
-    """
-    own = logs.events_of(name, since_s, until_s)
-    starts = [one.at_s for one in own if one.name == STARTED]
-    before = next((one for one in reversed(logs.events_of(name, until_s=since_s)) if one.term), None)
-    terms = {one.term for one in (before, *own) if one and one.term}
-    return starts[0] if len(starts) > 1 and len(terms) > 1 else inf
-
-
 def known_down(logs: Logs, finding: Finding) -> Iterator[Absence]:
     """Yield the periods within a finding in which its member provably was not running.
 
@@ -105,7 +105,7 @@ def known_down(logs: Logs, finding: Finding) -> Iterator[Absence]:
     later = logs.named("raft.state.restored", since_s=began_s - PROMPT_S, until_s=finding.ended_s)
     later += logs.named(*LEADER_KNOWN, since_s=began_s + 1, until_s=finding.ended_s)
     ended_s = min([finding.ended_s, *(one.at_s for one in later if one.node == name)])
-    ended_s = min(ended_s, _untold_run_s(logs, name, began_s, ended_s))
+    ended_s = _untold_run_s(logs, name, began_s, ended_s)
     # Start at the first event that shows the fault. Before that, the member's links were only silent, so it may still
     # have been running behind a partition.
     # A link that broke had not timed out, so the member had outlived the links that timed out earlier.

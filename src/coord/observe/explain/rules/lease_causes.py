@@ -139,8 +139,12 @@ def _outage_before(
     """
     since_s = silent_since_s(logs, expiry)
     half_s = (expiry.number("ttl_s") or expiry.seconds("silent_ms")) / 2
-    # Unless the countdown began with an election, the lease may have been granted only after the outage.
-    queued_s = _QUEUED_S if expiry.text("counted_from") == "election" else _AT_ONCE_S
+    # Unless the lease is older than this leader's election, it may have been granted only after the outage.
+    takeovers = logs.named(_CLOCK_STARTED, since_s=since_s - _COMMIT_S_MAX, until_s=expiry.at_s)
+    is_older = expiry.text("counted_from") == "election" or any(
+        one.term == expiry.term and _was_granted_before(expiry, one) for one in takeovers
+    )
+    queued_s = _QUEUED_S if is_older else _AT_ONCE_S
 
     def may_have_renewed(fault: Finding, ended_s: float, outage_s: float) -> bool:
         return ended_s < since_s - queued_s or (_is_upper_bound(logs, fault) and outage_s - ALIVE_S < half_s)
@@ -177,6 +181,11 @@ def _lacking_lines(logs: Logs, faults: list[Finding], since_s: float, expiry: Ev
 def _is_inherited(expiry: Event) -> bool:
     """Return True if the leader had taken over the expired lease, and never saw a renewal of that lease."""
     return expiry.text("counted_from") != "renewal"
+
+
+def _was_granted_before(expiry: Event, event: Event) -> bool:
+    """Return whether the expired lease existed at the log index of `event`. Release 0.10 logs neither index."""
+    return 0 < expiry.number("granted_index") <= event.number("index")
 
 
 def silent_since_s(logs: Logs, expiry: Event) -> float:
@@ -246,15 +255,17 @@ def _follows_gap(logs: Logs, faults: list[Finding], expiry: Event) -> bool:
 def _restore_before(logs: Logs, expiry: Event) -> Finding | None:
     """Return the restore finding, if the logs show that the expired lease came from the restored backup.
 
-    They show that only for a lease that the restored cluster's first leader inherited. A later leader also inherits the
-    leases that were granted since the restore, and no record tells those apart.
+    All leases that the restored cluster's first leader inherits do. A later leader also inherits newer leases, so the
+    index of the grant must show it then, and the countdown must have begun before the first leader's could have ended.
     """
     restore = next((one for one in logs.findings if one.kind == RESTORED), None)
     if restore is None or restore.began_s > expiry.at_s or not _is_inherited(expiry):
         return None
     first = next(iter(logs.named(*LEADER_KNOWN, since_s=restore.began_s)), expiry)
     is_first = logs.coverage.has_no_gap(restore.events[0].node, restore.began_s, first.at_s)
-    return restore if is_first and first.term == expiry.term else None
+    is_early = silent_since_s(logs, expiry) < first.at_s + expiry.number("ttl_s") + _ELECTION_S
+    is_from_backup = is_early and _was_granted_before(expiry, restore.events[0])
+    return restore if is_from_backup or (is_first and first.term == expiry.term) else None
 
 
 def _may_have_left(logs: Logs, refusal: Event, expiry: Event) -> bool:
