@@ -758,6 +758,16 @@ def test_a_hello_that_arrives_after_a_restart_proves_no_copy() -> None:
     assert story.kinds == ["member_died"]
 
 
+@pytest.mark.parametrize(
+    ("code", "last_s", "is_told"), [("earlier-start", 10.5, False), ("earlier-start", 12, True), ("copied", 10.5, True)]
+)
+def test_a_hello_of_an_earlier_start_proves_no_copy_if_the_log_ends(code: str, last_s: float, is_told: bool) -> None:
+    story = Story(3)
+    story.say(10, "n1", "peer.hello.refused", "n2", code=code)
+    story.go_on(last_s)
+    assert ("peer_refused" in story.kinds) == is_told
+
+
 def test_a_founder_that_never_logged_its_cluster_is_not_of_a_later_one() -> None:
     story = Story(1)
     story.lines = [line | {"cluster": "0", "term": 0} for line in story.lines]

@@ -14,7 +14,8 @@ from coord.observe.explain.rules.times import LOADED_S, RETRIES_S, ROUNDING_S, S
 from coord.reasons import ReasonCode
 
 _PASSING: Final = ("not-ready", "returning", "unknown-member", "removed", "not-added", "other-name", "unknown-key")
-_COPIED: Final = ("copied", "earlier-start")
+_EARLIER: Final = "earlier-start"
+_COPIED: Final = ("copied", _EARLIER)
 _PASSING_S: Final = 10.0
 """Some refusals of a peer's connection, whose codes are listed in `_PASSING`, are normal during a start or a membership
 change, until all members have learned of it. They become an incident if they last this long."""
@@ -172,6 +173,9 @@ def _may_be_old_hello(logs: Logs, name: str, run: list[Event]) -> bool:
     is_one_moment = all(one.name == "peer.hello.refused" and one.at_s < first.at_s + LOADED_S for one in run)
     if first.text("code") not in _COPIED or not is_one_moment:
         return False
+    # With this code, the node itself was in doubt. Only a log that goes on without a new link rules out the restart.
+    if first.text("code") == _EARLIER and not logs.coverage.is_whole(first.node, first.at_s, first.at_s + LOADED_S):
+        return True
     links = logs.named(*LINK_UP, "peer.link.failed", since_s=first.at_s - LOADED_S, until_s=first.at_s + LOADED_S)
     return any(logs.other(one) == name for one in links) or any(one.is_down for one in logs.causes([name], first.at_s))
 
