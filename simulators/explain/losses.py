@@ -277,7 +277,9 @@ def _outage_follows_refusals(loss: Fact, truth: Truth) -> bool:
 def _gave_up_first(loss: Fact, truth: Truth) -> bool:
     """Return whether the holder gave up before its first refusal. Only its cleanup was refused then, and no renewal."""
     first_s = min(one.began_s for one in _before("refusal", loss, truth))
-    return any(one.began_s - one.details["ago_s"] < first_s for one in _before("holder gave up", loss, truth))
+    # The holder may record that only after the expiry, when it has finished its cleanup.
+    reports = _of_holder("holder gave up", loss.details["holder"][1], truth)
+    return any(one.began_s - one.details["ago_s"] < first_s for one in reports)
 
 
 def _restore_ended_session(loss: Fact, truth: Truth) -> bool:

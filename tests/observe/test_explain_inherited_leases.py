@@ -93,6 +93,17 @@ def test_an_outage_is_blamed_despite_a_last_renewal_if_the_lease_is_older(grante
     assert ("no leader answered for 10.1 s" in summary) == is_blamed
 
 
+@pytest.mark.parametrize(("ttl_s", "is_blamed"), [(10, True), (11, False)])
+def test_a_holder_may_have_survived_an_outage_that_was_shorter_than_its_ttl(ttl_s, is_blamed):
+    story = without_quorum()
+    story.say(110.1, "n1", "raft.election.won", term=2)
+    fields = HOLDER | {"ttl_s": ttl_s, "silent_ms": ttl_s * 1000, "counted_from": "renewal"}
+    story.say(110.15 + ttl_s, "n1", "lease.holder.expired", term=2, **fields)
+    story.go_on(200)
+    ((_, summary),) = told(story, "lock_lost")
+    assert ("no leader answered for 10.1 s" in summary) == is_blamed
+
+
 def test_the_first_election_after_an_outage_may_take_some_seconds():
     assert "no leader answered for 14.0 s" in why_lost(without_quorum(), 114, 2)
 
@@ -153,26 +164,24 @@ def test_an_outage_is_no_cause_if_lost_lines_may_hide_a_later_leader(damage):
     assert UNKNOWN in why_lost(story, 140, 4)
 
 
-@pytest.mark.parametrize("has_failed", [True, False])
+@pytest.mark.parametrize(("term", "is_blamed"), [(1, True), (2, False)])
 @pytest.mark.parametrize("is_stopped", [True, False])
-def test_a_process_that_has_left_only_its_first_lines_may_have_served(has_failed, is_stopped):
+def test_a_process_that_has_left_only_its_first_lines_may_have_served(term, is_blamed, is_stopped):
     story = Story(1)
     if is_stopped:
         story.say(100, "n1", "node.shutdown.started", reason="SIGTERM")
         story.say(100, "n1", "node.shutdown.finished")
     story.start(101, "n1", boot=2)
     del story.lines[-2:]
-    story.seq["n1"] -= 2
-    if has_failed:
-        story.say(101.1, "n1", "node.process.failed", role="", error="no space")
     story.start(120, "n1", boot=3)
     story.lines.pop()
+    story.lines[-1]["term"] = term
     story.seq["n1"] -= 1
     story.say(120.1, "n1", "raft.election.won", term=3)
     story.say(120.1, "n1", "node.service.ready", term=3)
     story.say(124.1, "n1", "lease.holder.expired", term=3, silent_ms=4000, counted_from="election", **HOLDER)
     ((_, summary),) = told(story, "lock_lost")
-    assert ("no leader answered for" in summary) == has_failed
+    assert ("no leader answered for" in summary) == is_blamed
 
 
 @pytest.mark.parametrize(
@@ -204,6 +213,7 @@ def test_a_member_without_a_leader_may_have_found_one_in_a_process_that_has_left
         story.start(at_s, "n3", boot=boot)
         del story.lines[-2:]
         story.seq["n3"] -= 2
+    story.say(140, "n3", "raft.leader.found", leader="a", term=4)
     assert UNKNOWN in why_lost(story, 140, 4)
 
 

@@ -62,7 +62,7 @@ def test_a_refusal_just_after_a_restore_is_no_certain_cause_under_a_later_leader
 
 @pytest.mark.parametrize(
     ("granted_index", "elected_s", "why"),
-    [(900, 14, "restore"), (901, 14, "unknown"), (None, 14, "unknown"), (900, 17, "unknown")],
+    [(900, 4, "restore"), (901, 4, "unknown"), (None, 4, "unknown"), (900, 7, "unknown")],
 )
 def test_a_lease_from_the_backup_can_outlive_the_first_leader(granted_index, elected_s, why):
     restored, first = RESTORE

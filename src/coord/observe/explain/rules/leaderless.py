@@ -8,14 +8,14 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterator
-from itertools import pairwise
 from math import inf
 from typing import Final, NamedTuple
 
-from coord.observe.explain.event import DOWNTIME, ERRORS, HOST_ENDED, STARTED
+from coord.observe.explain.event import DOWNTIME, STARTED
 from coord.observe.explain.logs import Finding, Logs
-from coord.observe.explain.rules.downtimes import GONE, STALLS, has_booted, is_failed_start
+from coord.observe.explain.rules.downtimes import GONE, STALLS, has_booted
 from coord.observe.explain.rules.outages import LEADER_KNOWN, PROMPT_S, TIMEOUT_S, unheard_since_s
+from coord.observe.explain.rules.times import JUST_BEFORE_S
 from coord.reasons import ReasonCode
 
 _DIAL_S: Final = 5.0
@@ -34,13 +34,18 @@ class Absence(NamedTuple):
 
 
 def _untold_run_s(logs: Logs, node: str, since_s: float, until_s: float) -> float:
-    """Return the first start in this period that another start follows without a logged failure, or else `until_s`.
+    """Return from when a member may have served in a period in which its log shows only starts, or else `until_s`.
 
-    A process that is killed can lose all but its first lines, so it may have served.
+    A killed process can lose all but its first lines. Only an unchanged term shows that it took part in no election.
     """
-    named = logs.named(STARTED, *ERRORS, HOST_ENDED, since_s=since_s, until_s=until_s)
-    steps = [one for one in named if one.node == node and (one.name == STARTED or is_failed_start(logs, one))]
-    return next((one.at_s for one, then in pairwise(steps) if one.name == then.name == STARTED), until_s)
+    starts = [one.at_s for one in logs.named(STARTED, since_s=since_s, until_s=until_s) if one.node == node]
+    if len(starts) < 2:
+        return until_s
+    before = next(
+        (one.term for one in reversed(logs.events_of(node, until_s=starts[0] - JUST_BEFORE_S)) if one.term), 0
+    )
+    after = next((one.term for one in logs.events_of(node, starts[-1]) if one.term), before)
+    return until_s if after == before else starts[0]
 
 
 def known_until_s(logs: Logs, node: str, at_s: float) -> float:

@@ -147,7 +147,11 @@ def _outage_before(
     queued_s = _QUEUED_S if is_older else _AT_ONCE_S
 
     def may_have_renewed(fault: Finding, ended_s: float, outage_s: float) -> bool:
-        return ended_s < since_s - queued_s or (_is_upper_bound(logs, fault) and outage_s - ALIVE_S < half_s)
+        # A renewal that has waited for less than the TTL may have been answered in time.
+        has_waited = not _is_inherited(expiry) and since_s > ended_s - _AT_ONCE_S
+        if ended_s < since_s - queued_s or (has_waited and outage_s < 2 * half_s):
+            return True
+        return _is_upper_bound(logs, fault) and outage_s - ALIVE_S < half_s
 
     outages = [
         (may_have_renewed(one, ended_s, outage_s), one, outage_s)
@@ -256,14 +260,14 @@ def _restore_before(logs: Logs, expiry: Event) -> Finding | None:
     """Return the restore finding, if the logs show that the expired lease came from the restored backup.
 
     All leases that the restored cluster's first leader inherits do. A later leader also inherits newer leases, so the
-    index of the grant must show it then, and the countdown must have begun before the first leader's could have ended.
+    index of the grant must show it then, and the lease must have gone unrenewed since about the first election.
     """
     restore = next((one for one in logs.findings if one.kind == RESTORED), None)
     if restore is None or restore.began_s > expiry.at_s or not _is_inherited(expiry):
         return None
     first = next(iter(logs.named(*LEADER_KNOWN, since_s=restore.began_s)), expiry)
     is_first = logs.coverage.has_no_gap(restore.events[0].node, restore.began_s, first.at_s)
-    is_early = silent_since_s(logs, expiry) < first.at_s + expiry.number("ttl_s") + _ELECTION_S
+    is_early = silent_since_s(logs, expiry) < first.at_s + _ELECTION_S
     is_from_backup = is_early and _was_granted_before(expiry, restore.events[0])
     return restore if is_from_backup or (is_first and first.term == expiry.term) else None
 
