@@ -140,6 +140,18 @@ def test_a_cut_is_named_for_a_later_expiry_only_if_all_its_witnesses_still_log(c
     assert ("n2 had a fault" in why_lost(story, 100, 2, "renewal")) == is_named
 
 
+@pytest.mark.parametrize(("back_s", "is_named"), [(103, True), (140, False)])
+def test_a_death_that_nobody_has_seen_may_have_come_only_after_the_expiry(back_s, is_named):
+    story = Story(3)
+    story.say(104, "n1", "lease.holder.expired", silent_ms=4000, counted_from="renewal", **HOLDER)
+    story.start(back_s, "n3", boot=2)
+    saved = {"ms": (back_s - 102) * 1000, "state": "serving", "cluster_id": "c1"}
+    story.say(back_s, "n3", "node.downtime.measured", boot=2, **saved)
+    story.go_on(200)
+    ((_, summary),) = told(story, "lock_lost")
+    assert ("n3 had a fault" in summary) == is_named
+
+
 @pytest.mark.parametrize(("lost_s", "outage_s"), [(100, 41), (130, 11), (139.5, None), (None, None)])
 def test_an_outage_is_counted_from_the_last_followers_loss_of_the_leader(lost_s, outage_s):
     story = without_leader()

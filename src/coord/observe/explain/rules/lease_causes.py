@@ -69,7 +69,7 @@ def reason_of_expiry(logs: Logs, expiry: Event, report: Event | None, leaderless
         detail=said if is_reported else "",
         refused_by=refusal.node if refusal else "",
         refusal=detail,
-        faulty=_members_of([one for one in faults if _has_lasted(logs, one, since_s) or one is outage]),
+        faulty=_members_of([one for one in faults if _is_shown(logs, one, since_s, expiry.at_s) or one is outage]),
         lacking=_lacking_lines(logs, faults, since_s, expiry),
     )
     return Reason(cause, change or outage, refusal)
@@ -90,8 +90,17 @@ def reason_of_report(logs: Logs, report: Event, leaderless: Spans) -> Reason:
     if _held_for_s(away, since_s, lost_s) >= report.number("ttl_s") / 2 > 0:
         longest = max(outages, key=lambda one: _held_for_s(list(one.intervals), since_s, lost_s), default=None)
         return Reason(Cause(why=Why.OUTAGE), longest)
-    faults = [one for one in _faults_in(logs, since_s, lost_s) if _has_lasted(logs, one, since_s)]
+    faults = [one for one in _faults_in(logs, since_s, lost_s) if _is_shown(logs, one, since_s, lost_s)]
     return Reason(Cause(why=Why.REPORT, detail=said, faulty=_members_of(faults)), faults[-1] if faults else None)
+
+
+def _is_shown(logs: Logs, fault: Finding, since_s: float, until_s: float) -> bool:
+    """Return whether the logs show that a fault was present at some time in this period.
+
+    A process whose death nobody has seen may have run until just before its next start.
+    """
+    has_begun = not fault.is_unwitnessed or fault.ended_s <= until_s + _QUEUED_S
+    return has_begun and _has_lasted(logs, fault, since_s)
 
 
 def _has_lasted(logs: Logs, fault: Finding, until_s: float) -> bool:
