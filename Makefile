@@ -8,6 +8,7 @@ PIP := $(BIN)/python -m pip install --quiet --quiet --disable-pip-version-check
 SEED ?= 0
 ROUNDS ?= 40
 MINUTES ?= 10
+SEEDS ?= 16000:16300
 
 # Two at a time leave CPU to the tests that depend on real time.
 PYTEST := $(BIN)/python -m pytest -q -n 2
@@ -164,11 +165,11 @@ sim: $(VENV)/.dev ## run the simulators long (an hour or more); SEED=n replays o
 	$(BIN)/python -m simulators.raft.sim $(if $(filter file,$(origin SEED)),--seeds 0:1500 --jobs 2,--seed $(SEED) --trace)
 	PYTHONHASHSEED=0 SEED=$(SEED) $(BIN)/python -m pytest -q -n 2 --dist worksteal --stage=$@ --hypothesis-seed=$(SEED) </dev/null
 
-explain: $(VENV)/.dev ## judge `coord explain` on the logs of the process tests, and on 300 simulated runs (half an hour after test-all)
+explain: $(VENV)/.dev ## judge `coord explain` on the logs of the process tests, and on 300 simulated runs (half an hour after test-all); SEEDS=first:end
 	$(BIN)/python -m scripts.explain_logs </dev/null
 	$(BIN)/python -m simulators.explain.sim --runs build/explain/tests
 	rm -rf build/explain/seeds
-	$(BIN)/python -m simulators.explain.sim --seeds 16000:16300 --jobs 2 --runs build/explain/seeds
+	$(BIN)/python -m simulators.explain.sim --seeds $(SEEDS) --jobs 2 --runs build/explain/seeds
 
 model: $(VENV)/.dev ## visit every state of the models of disk rollback and of lost disks (two minutes)
 	$(BIN)/python -m simulators.disks.search
