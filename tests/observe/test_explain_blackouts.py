@@ -59,6 +59,36 @@ def test_only_a_majority_costs_the_quorum(dead, says):
     assert [summary.partition(".")[0] for _, summary in told(story, "quorum_lost")] == says
 
 
+def test_a_member_that_was_back_before_another_died_costs_no_quorum():
+    story = Story(3)
+    story.start(99, "n2", boot=2)
+    story.say(99.1, "n2", "raft.leader.found", leader="a")
+    restart(story, 160, "n3", 100)
+    story.say(161, "n3", "raft.leader.found", leader="a")
+    assert story.kinds == ["member_died", "member_died"]
+
+
+def test_members_that_were_cut_off_may_have_run_until_just_before_their_next_start():
+    story = Story(3)
+    for name, at_s in (("n2", 130), ("n3", 160)):
+        story.say(103, "n1", "peer.link.lost", name, direction="in", end="silent")
+        story.say(110, name, "raft.election.started", pre=True)
+        story.start(at_s, name, boot=2)
+    story.say(161, "n1", "raft.election.won", term=2)
+    assert story.kinds.count("member_died") == 2
+    assert "too few voters were running" not in story.text
+
+
+def test_members_that_lost_power_were_down_since_their_links_fell_silent():
+    story = Story(3)
+    story.say(101, "n1", "raft.leader.lost", leader="a", reason_code=ReasonCode.QUORUM_UNHEARD)
+    for name in ("n2", "n3"):
+        story.say(103, "n1", "peer.link.lost", name, direction="in", end="silent")
+        restart(story, 130, name, 100, uptime_ms=9_000)
+    story.say(131, "n1", "raft.election.won", term=2)
+    assert "Writes paused for at least 27.0 s" in story.text
+
+
 @pytest.mark.parametrize(
     ("fields", "later_s", "says"),
     [

@@ -128,11 +128,17 @@ def test_one_log_shows_that_a_restored_cluster_serves_at_an_old_address(
     assert ("It has not come back" in text) != is_replaced
 
 
-def test_a_start_in_a_restored_cluster_is_not_the_time_at_which_the_old_one_lost_its_quorum() -> None:
+@pytest.mark.parametrize("is_seen", [False, True])
+def test_a_start_in_a_restored_cluster_is_not_the_time_at_which_the_old_one_lost_its_quorum(is_seen: bool) -> None:
     story = Story(3)
     story.link(1, "n2", "n1", url="http://n1:2380")
     story.say(10, "n3", "node.process.failed", error="DiskError")
+    if is_seen:
+        story.say(10, "n2", "node.process.failed", error="DiskError")
+        for name in ("n2", "n3"):
+            story.say(10, "n1", "peer.process.gone", name)
     story.say(11, "n1", "raft.leader.lost", leader="a")
+    story.say(20, "n1", "wal.segment.rolled")
     story.start(30, "n2", boot=1, incarnation="new")
     story.link(31, "n2", "n1", url="http://n1:2380")
     for name in ("n1", "n3"):
@@ -143,7 +149,7 @@ def test_a_start_in_a_restored_cluster_is_not_the_time_at_which_the_old_one_lost
             line["cluster"] = "2aaaaaaaa" if line["ts"] < show_time(1030) else "1aaaaaaaa"
     story.lines.sort(key=lambda line: line["node"])
     assert "A restored cluster then began to serve" in story.text
-    assert "quorum_lost" not in story.kinds
+    assert [one.began_s for one in read(story.lines)[0] if one.kind == "quorum_lost"] == [1010] * is_seen
 
 
 def test_a_cluster_that_still_runs_is_not_replaced() -> None:
@@ -195,6 +201,17 @@ def test_a_low_number_does_not_prove_that_a_process_never_served(error: str, kin
     story = Story(1)
     story.say(10, "n1", "node.process.failed", error=error)
     assert kinds(read(story.lines[-1:])[0]) == [(kind, "n1")]
+
+
+def test_a_process_that_fails_after_reading_its_state_has_failed_to_start() -> None:
+    story = Story(1)
+    story.say(9, "n1", "node.shutdown.started", reason="SIGTERM")
+    story.start(10, "n1", boot=2)
+    story.lines.pop()
+    story.seq["n1"] -= 1
+    story.say(11, "n1", "node.process.failed", error="DiskError")
+    assert "start_failed" in story.kinds
+    assert "member_died" not in story.kinds
 
 
 @pytest.mark.parametrize(("count", "apart_s"), [(4, 0), (5, 3)])
@@ -579,7 +596,13 @@ def test_a_cut_does_not_last_because_the_log_of_one_witness_stops(linked: str, i
 
 @pytest.mark.parametrize(
     ("node", "at_s", "ms", "is_cut"),
-    [("n2", 9.5, 6000, False), ("n2", 9.5, 1000, True), ("n2", 8, 6000, True), ("n3", 9.5, 6000, True)],
+    [
+        ("n2", 9.5, 6000, False),
+        ("n2", 10.1, 6000, False),
+        ("n2", 9.5, 1000, True),
+        ("n2", 8, 6000, True),
+        ("n3", 9.5, 6000, True),
+    ],
 )
 def test_a_link_that_a_long_pause_has_left_dead_shows_no_cut(node: str, at_s: float, ms: int, is_cut: bool) -> None:
     story = Story(3)
@@ -721,6 +744,15 @@ def test_the_clock_of_a_new_member_does_not_put_its_first_start_after_its_remova
     assert story.kinds == found
 
 
+def test_a_first_start_after_the_removal_is_told_if_another_member_logs_the_refusal() -> None:
+    story = Story()
+    story.lose_log("n2")
+    story.say(10, "n1", "cluster.member.removed", "n2")
+    story.start(15, "n2", boot=1)
+    story.say(16, "n1", "peer.hello.refused", "n2", code="removed")
+    assert story.kinds == ["peer_refused"]
+
+
 def test_news_that_arrives_after_a_cut_proves_no_direction() -> None:
     story = Story()
     for direction in ("in", "out"):
@@ -811,6 +843,49 @@ def test_a_link_that_a_series_of_stalls_has_left_dead_shows_no_cut() -> None:
     story.say(14, "n2", "log.condition.ended", ms=900, quiet_ms=5500, **ended)
     story.go_on(30)
     assert story.kinds == ["member_paused"]
+
+
+@pytest.mark.parametrize(("count", "ms"), [(1, 900), (2, 100)])
+def test_one_stall_or_a_few_brief_ones_do_not_explain_a_silent_link(count: int, ms: int) -> None:
+    story = Story(3)
+    story.say(8.5 - count / 2, "n2", "loop.wake.delayed", ms=ms, began=True)
+    ended = {"condition": "loop.wake.delayed", "began_seq": story.seq["n2"], "lasted_ms": (count - 1) * 500}
+    story.say(13, "n2", "peer.link.lost", "n1", direction="out", end="silent")
+    story.say(13.1, "n2", "peer.link.opened", "n1", boot=1)
+    story.say(14, "n2", "log.condition.ended", ms=ms, count=count, quiet_ms=6000, **ended)
+    story.go_on(30)
+    assert set(story.kinds) - {"member_paused", "warning"}
+
+
+def test_writes_pause_from_the_start_of_the_leaders_stall() -> None:
+    story = Story(3)
+    story.say(11.5, "n2", "raft.leader.lost", leader="a", reason=UNHEARD)
+    story.say(11.6, "n2", "raft.election.won", term=2)
+    story.say(15, "n1", "loop.wake.delayed", ms=5000)
+    story.go_on(30)
+    assert "Writes paused for 1.6 s" in story.text
+
+
+@pytest.mark.parametrize(("found_s", "is_dated"), [(10.6, True), (15, False)])
+def test_a_follower_dates_an_election_only_if_it_hears_the_result_at_once(found_s: float, is_dated: bool) -> None:
+    story = Story(3)
+    story.say(10, "n1", "node.process.failed", error="DiskError")
+    story.say(10, "n2", "peer.process.gone", "n1")
+    story.say(10.5, "n2", "raft.leader.lost", leader="a", reason_code=ReasonCode.OTHER_CANDIDATE, term=2)
+    story.say(found_s, "n2", "raft.leader.found", leader="c", term=2)
+    story.lose_log("n3")
+    assert "took over from n1" in story.text
+    assert ("Writes paused" in story.text) == is_dated
+
+
+def test_writes_may_have_gone_on_while_the_leaders_disk_was_stuck() -> None:
+    story = Story(3)
+    story.say(10, "n1", "raft.leader.stuck", ms=1000)
+    for name in story.names:
+        story.say(10.1, name, "raft.leader.lost", leader="a", reason_code=ReasonCode.LEADER_TRANSFER, term=2)
+    story.say(10.2, "n2", "raft.election.won", term=2)
+    assert "n2 took over from n1" in story.text
+    assert "Writes paused" not in story.text
 
 
 def test_a_paused_leader_does_not_date_the_election_that_it_hears_of_on_waking() -> None:

@@ -2,6 +2,7 @@
 
 import pytest
 
+from coord.observe.explain.event import HOST_ENDED, show_time
 from coord.reasons import ReasonCode
 
 from .test_explain_blackouts import restart, told
@@ -104,6 +105,16 @@ def test_a_holder_may_have_survived_an_outage_that_was_shorter_than_its_ttl(ttl_
     assert ("no leader answered for 10.1 s" in summary) == is_blamed
 
 
+def test_an_outage_of_half_the_ttl_is_blamed_if_no_renewal_followed_it():
+    story = without_quorum()
+    story.say(110.1, "n1", "raft.election.won", term=2)
+    fields = HOLDER | {"ttl_s": 15, "silent_ms": 15_000, "counted_from": "election"}
+    story.say(125.1, "n1", "lease.holder.expired", term=2, **fields)
+    story.go_on(200)
+    ((_, summary),) = told(story, "lock_lost")
+    assert "no leader answered for 10.1 s" in summary
+
+
 def test_the_first_election_after_an_outage_may_take_some_seconds():
     assert "no leader answered for 14.0 s" in why_lost(without_quorum(), 114, 2)
 
@@ -140,10 +151,17 @@ def test_a_cut_is_named_for_a_later_expiry_only_if_all_its_witnesses_still_log(c
     assert ("n2 had a fault" in why_lost(story, 100, 2, "renewal")) == is_named
 
 
-@pytest.mark.parametrize(("back_s", "is_named"), [(103, True), (140, False)])
-def test_a_death_that_nobody_has_seen_may_have_come_only_after_the_expiry(back_s, is_named):
+@pytest.mark.parametrize(("back_s", "is_named"), [(103, True), (104.5, True), (140, False)])
+@pytest.mark.parametrize(
+    ("event", "fields"),
+    [
+        ("lease.holder.expired", {"silent_ms": 4000, "counted_from": "renewal"}),
+        ("client.session.lost", {"cause": "unanswered", "ago_ms": 0}),
+    ],
+)
+def test_a_death_that_nobody_has_seen_may_have_come_only_after_the_expiry(back_s, is_named, event, fields):
     story = Story(3)
-    story.say(104, "n1", "lease.holder.expired", silent_ms=4000, counted_from="renewal", **HOLDER)
+    story.say(104, "n1", event, **fields, **HOLDER)
     story.start(back_s, "n3", boot=2)
     saved = {"ms": (back_s - 102) * 1000, "state": "serving", "cluster_id": "c1"}
     story.say(back_s, "n3", "node.downtime.measured", boot=2, **saved)
@@ -177,10 +195,12 @@ def test_an_outage_is_no_cause_if_lost_lines_may_hide_a_later_leader(damage):
 
 
 @pytest.mark.parametrize(("term", "is_blamed"), [(1, True), (2, False)])
-@pytest.mark.parametrize("is_stopped", [True, False])
-def test_a_process_that_has_left_only_its_first_lines_may_have_served(term, is_blamed, is_stopped):
+@pytest.mark.parametrize("end", ["stopped", "killed", "unseen"])
+def test_a_process_that_has_left_only_its_first_lines_may_have_served(term, is_blamed, end):
     story = Story(1)
-    if is_stopped:
+    if end == "killed":
+        story.lines.append({"ts": show_time(1100), "node": "n1", "cluster": "c1", "event": HOST_ENDED})
+    if end == "stopped":
         story.say(100, "n1", "node.shutdown.started", reason="SIGTERM")
         story.say(100, "n1", "node.shutdown.finished")
     story.start(101, "n1", boot=2)
@@ -227,6 +247,31 @@ def test_a_member_without_a_leader_may_have_found_one_in_a_process_that_has_left
         story.seq["n3"] -= 2
     story.say(140, "n3", "raft.leader.found", leader="a", term=4)
     assert UNKNOWN in why_lost(story, 140, 4)
+
+
+@pytest.mark.parametrize(("term", "is_blamed"), [(2, True), (3, False)])
+def test_a_crash_loop_is_an_outage_only_if_the_term_is_the_same_at_its_end(term, is_blamed):
+    story = without_leader()
+    story.say(100, "n3", "raft.leader.lost", leader="b", reason=UNHEARD, term=2)
+    for at_s, boot, restored_term in ((105, 2, None), (110, 3, 2), (115, 4, None), (139.5, 5, term)):
+        story.start(at_s, "n3", boot=boot)
+        del story.lines[-2:]
+        story.seq["n3"] -= 2
+        if restored_term:
+            story.say(at_s, "n3", "raft.state.restored", voters=["a", "b", "c"], term=restored_term)
+    story.say(140, "n3", "raft.leader.found", leader="a", term=4)
+    assert ("no leader answered for" if is_blamed else UNKNOWN) in why_lost(story, 140, 4)
+
+
+def test_the_restart_of_another_member_does_not_suggest_that_a_dead_one_has_served():
+    story = without_leader()
+    story.say(100, "n3", "node.process.failed", error="DiskError", term=2)
+    for at_s, name in ((120, "n1"), (139.5, "n3")):
+        story.start(at_s, name, boot=2)
+        story.lines[-2] |= {"term": 3, "voters": ["a", "b", "c"]}
+        story.lines[-1] |= {"term": 3}
+    story.say(140, "n3", "raft.leader.found", leader="a", term=4)
+    assert "no leader answered for 40.0 s" in why_lost(story, 140, 4)
 
 
 def cut_off(has_gap):
@@ -351,13 +396,24 @@ def test_a_report_without_an_expiry_is_traced_to_a_lost_quorum_by_the_same_rule(
     assert ("The cluster had no quorum in that time" in summary) == is_blamed
 
 
-@pytest.mark.parametrize("is_cut", [False, True])
-def test_a_fault_whose_witness_has_no_later_lines_may_have_been_over(is_cut):
+@pytest.mark.parametrize("damage", ["", "a cut end", "a gap"])
+def test_a_fault_whose_witness_has_no_later_lines_may_have_been_over(damage):
     story = Story(3)
     story.say(50, "n2", "peer.link.failed", "n3", began=True)
-    if is_cut:
+    story.seq["n2"] += damage == "a gap"
+    if damage == "a cut end":
         story.names.remove("n2")
-    assert ("n3 had a fault around that time" in why_lost(story, 100, 2)) != is_cut
+    assert ("n3 had a fault around that time" in why_lost(story, 100, 2)) != bool(damage)
+
+
+@pytest.mark.parametrize(("died_s", "is_seen", "is_named"), [(97, False, True), (50, False, False), (50, True, True)])
+def test_an_old_death_is_named_only_if_a_witness_would_have_logged_the_return(died_s, is_seen, is_named):
+    story = Story(3)
+    story.say(died_s, "n3", "node.process.failed", error="DiskError")
+    if is_seen:
+        story.say(died_s, "n2", "peer.process.gone", "n3")
+    story.names.remove("n3")
+    assert ("n3 had a fault around that time" in why_lost(story, 100, 2)) == is_named
 
 
 def test_a_blackout_after_an_expiry_is_not_its_cause():
@@ -382,7 +438,7 @@ def test_a_gap_shortly_before_the_election_may_hide_the_cause(name, cut_s, is_sa
     assert (f"Log lines of {name} from that time are missing" in why_lost(story, 100, 2)) == is_said
 
 
-@pytest.mark.parametrize(("alive_s", "is_blamed"), [(150, True), (158.5, False)])
+@pytest.mark.parametrize(("alive_s", "is_blamed"), [(150, True), (158.3, False), (158.5, False)])
 def test_a_blackout_is_the_cause_only_if_it_must_have_lasted_half_of_the_ttl(alive_s, is_blamed):
     story = Story(3)
     for name in story.names:
