@@ -800,6 +800,17 @@ def test_a_hello_of_an_earlier_start_proves_no_copy_if_the_log_ends(code: str, l
     assert ("peer_refused" in story.kinds) == is_told
 
 
+@pytest.mark.parametrize(("is_cut_off", "shown_s", "shown"), [(True, 110, "last logged"), (False, 160, "came back")])
+def test_an_unseen_death_says_which_time_it_shows(is_cut_off: bool, shown_s: float, shown: str) -> None:
+    story = Story(3)
+    if is_cut_off:
+        story.say(103, "n1", "peer.link.lost", "n2", direction="in", end="silent")
+    story.say(110, "n2", "raft.election.started")
+    story.start(160, "n2", boot=2)
+    (death,) = (one for one in read(story.lines)[0] if one.kind == "member_died")
+    assert (death.began_s - 1000, f"the time shown is when it {shown}." in death.summary) == (shown_s, True)
+
+
 def test_a_founder_that_never_logged_its_cluster_is_not_of_a_later_one() -> None:
     story = Story(1)
     story.lines = [line | {"cluster": "0", "term": 0} for line in story.lines]

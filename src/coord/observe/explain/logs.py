@@ -133,7 +133,7 @@ class Finding:
     def is_undated(self) -> bool:
         """True for a death that no node observed, of a process that saved no "still alive" timestamp.
 
-        Nothing is then known about the time before the next start, which `began_s` holds.
+        `began_s` is then the time of the next start, or of the last line of a process that had been cut off.
         """
         return self.is_unwitnessed and not any(one.name == DOWNTIME for one in self.events)
 

@@ -137,7 +137,8 @@ def _ended(logs: Logs, down: Downtime) -> Finding:
             cause += " Its host has rebooted since."
     length = ""
     if is_unwitnessed and not saved:
-        cause += " No log shows when it went down, so the time shown is when it came back."
+        shown = "it last logged" if began_s < first.at_s else "it came back"
+        cause += f" No log shows when it went down, so the time shown is when {shown}."
     elif down.back and logs.is_removed(name, ended_s, slack_s=0):
         # The member was removed from the cluster before it came back. Leave the end of its downtime open, because
         # `Logs.add` then sets it to the time of the removal.
