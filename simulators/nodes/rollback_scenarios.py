@@ -303,14 +303,13 @@ async def two_members_are_rolled_back_to_before_a_removal(cluster: Cluster) -> N
 
 
 async def two_members_are_rolled_back_to_before_a_move(cluster: Cluster) -> None:
-    """S35: one of them knows only the old address of a voter, and the other learns that address from it."""
+    """S35: both know only the old address of a voter, which they must hear from before they count again."""
     intact, one, other = await _others(cluster)
     operator = Operator(cluster, random.Random(1), gives_up=lambda: False)
     later = cluster.new_name()
-    copies = {one: await _copy_disk(cluster, one)}
     await operator.add(later)
     await cluster.advance(2.0)
-    copies[other] = await _copy_disk(cluster, other)
+    copies = {name: await _copy_disk(cluster, name) for name in (one, other)}
     await _move(cluster, operator, later)
     await _write(cluster, intact)
     await cluster.advance(0.5)
