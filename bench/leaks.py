@@ -14,7 +14,8 @@ queues and services, and removes them again. So the stored data stays small, but
 Memory is private memory, without file pages. The growth is that of the second half: the median of the last quarter,
 less that of the third. A node has bounded tables that take hours to fill at this rate, and look like leaks until
 then. Its value cache is also large enough to hide a small leak. `--small-tables` lowers these bounds (`SMALL_LIMITS`),
-so what still grows with it is a leak, or a table that is missing there.
+so what still grows with it is a leak, or a table that is missing there. The exception is up to 1 MiB in half an hour
+of cyclic garbage: at this rate, a node's first full collection comes after more than two hours.
 """
 
 from __future__ import annotations
