@@ -952,3 +952,35 @@ def test_a_slow_dial_after_the_other_end_has_closed_the_link_is_no_incident(end:
     story.say(11.5, "n2", "peer.link.accepted", "n1")
     story.say(11.5, "n1", "peer.link.opened", "n2")
     assert story.kinds == found
+
+
+@pytest.mark.parametrize(("has_lost_leader", "kind"), [(True, "partition"), (False, "one_way_link")])
+def test_a_follower_shows_a_direction_only_if_it_keeps_its_leader_until_the_link_ends(has_lost_leader, kind) -> None:
+    story = Story()
+    if has_lost_leader:
+        story.say(102.5, "n2", "raft.leader.lost", leader="a", reason=UNHEARD)
+    story.say(103, "n2", "peer.link.lost", "n1", direction="out", end="silent")
+    story.say(103.1, "n2", "peer.link.opened", "n1", boot=1)
+    story.say(103.1, "n1", "peer.link.accepted", "n2", boot=1)
+    story.go_on(110)
+    story.go_on(120)
+    assert story.kinds[0] == kind
+
+
+def test_a_cut_names_no_member_that_was_missed_only_after_its_end() -> None:
+    story = Story(3)
+    story.seq["n1"] += 2
+    story.say(11, "n1", "raft.quorum.lost", heard=["a", "c"])
+    story.say(13, "n1", "peer.link.lost", "n2", direction="out", end="silent")
+    story.say(14, "n2", "peer.link.accepted", "n1", boot=1)
+    story.seq["n1"] += 2
+    story.say(15.5, "n1", "raft.quorum.lost", heard=["a"])
+    story.seq["n1"] += 2
+    story.go_on(30)
+    assert "n1 and n2 could not reach each other. It lasted 4.0 s." in story.text
+
+
+def test_delayed_news_of_an_election_does_not_outweigh_the_first_links() -> None:
+    links = [(-154.93, "there", True), (-154.93, "back", True)]
+    delayed = [(-153.87, "vote", True), (-153.87, "leader", False), (-153.9, "earlier leader", False)]
+    assert _likeliest([*links, *delayed]) == (False, 2, -154.93)

@@ -86,7 +86,7 @@ def _likeliest(found: list[tuple[float, Hashable, bool]]) -> tuple[bool, int, fl
 
 
 def _densest(found: list[tuple[float, Hashable, bool]], within_s: float) -> tuple[int, int, float]:
-    """Find the time difference that has the most other differences within `within_s` of it.
+    """Find the time difference that has the most sure pairs, and then the most pairs, within `within_s` of it.
 
     Return the number of distinct occurrences in that group, the number of event pairs in it, and its median difference.
     The first number is 0 unless at least one pair is sure, which means that neither a gap in the logs nor a delay could
@@ -95,10 +95,10 @@ def _densest(found: list[tuple[float, Hashable, bool]], within_s: float) -> tupl
     seconds = [difference for difference, _, _ in found]
     runs = [(bisect_left(seconds, one - within_s), bisect_right(seconds, one + within_s)) for one in seconds]
     # A partition can delay a vote and the news of the election's winner by the same amount, so that two pairs of events
-    # agree on a false clock offset. So among groups of equal size, prefer the one with more "sure" pairs, whose time
+    # agree on a false clock offset. A third pair can join them by chance. So the "sure" pairs count first, whose time
     # difference no delay or gap in the logs could explain.
     sure = [0, *accumulate(is_sure for _, _, is_sure in found)]
-    first, end = max(runs, key=lambda run: (run[1] - run[0], sure[run[1]] - sure[run[0]], -abs(seconds[run[0]])))
+    first, end = max(runs, key=lambda run: (sure[run[1]] - sure[run[0]], run[1] - run[0], -abs(seconds[run[0]])))
     moments = {moment for _, moment, _ in found[first:end] if sure[first] < sure[end]}
     return len(moments), end - first, seconds[(first + end) // 2]
 

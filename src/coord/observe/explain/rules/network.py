@@ -166,9 +166,11 @@ def _working(logs: Logs, outages: list[Outage], began_s: float, ended_s: float) 
             working.add((sender, receiver))
         # Messages from `sender` to `receiver` were lost. The opposite direction worked if its link stayed up for longer
         # than a ping timeout. A shorter time is enough if `sender` is a follower that kept `receiver` as its leader,
-        # since it must have been getting heartbeats.
+        # since it must have been getting heartbeats. It must still follow when the link ends, because a fault can begin
+        # up to a second after an idle link fell silent.
         is_quiet = not any((one.sender, one.receiver) == (receiver, sender) for one in outages)
-        keeps = is_quiet and all(_follows(logs, sender, receiver, at_s) for at_s in (began_s, began_s + _FOLLOWS_S))
+        checked_s = began_s, began_s + _FOLLOWS_S, told_s
+        keeps = is_quiet and all(_follows(logs, sender, receiver, at_s) for at_s in checked_s)
         proof_s = _FOLLOWS_S if keeps else PEER_PING_IDLE_S + PEER_PING_TIMEOUT_S + PROMPT_S
         is_seen = _stays_up(logs, (receiver, sender), began_s, max(began_s + proof_s, told_s))
         if (receiver, sender) not in links and ended_s - began_s > proof_s and is_seen:
@@ -307,6 +309,8 @@ def _cut(logs: Logs, outages: list[Outage]) -> Finding:
     seen = [one for one in outages if one.ended_s < inf or not _has_lost_its_end(logs, one)]
     began_s = outages[0].began_s
     ended_s = max(one.ended_s for one in seen or outages)
+    # An outage whose end is missing from the log can tie a later fault to this one, which may involve other members.
+    outages = [one for one in outages if one.began_s <= ended_s]
     # Use the latest start within the first second, because an idle link may have been silent for up to a second before
     # the fault began.
     began_s = max(one.began_s for one in outages if one.began_s <= began_s + 1)
