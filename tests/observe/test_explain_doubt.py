@@ -984,3 +984,14 @@ def test_delayed_news_of_an_election_does_not_outweigh_the_first_links() -> None
     links = [(-154.93, "there", True), (-154.93, "back", True)]
     delayed = [(-153.87, "vote", True), (-153.87, "leader", False), (-153.9, "earlier leader", False)]
     assert _likeliest([*links, *delayed]) == (False, 2, -154.93)
+
+
+@pytest.mark.parametrize("code", ["old-boot", "earlier-start"])
+@pytest.mark.parametrize(("opened_s", "is_told"), [(10.1, False), (25, True)])
+def test_a_late_answer_to_a_dial_is_no_refused_member(code: str, opened_s: float, is_told: bool) -> None:
+    story = Story(3)
+    story.say(10, "n1", "peer.link.refused", "n2", code=code, is_own=True)
+    story.say(opened_s, "n1", "peer.link.opened", "n2", boot=1)
+    story.say(opened_s, "n2", "peer.link.accepted", "n1", boot=1)
+    story.go_on(30)
+    assert ("peer_refused" in story.kinds) == is_told

@@ -16,7 +16,6 @@ _STORED: Final = ("snapshot.file.finished", "wal.segment.released")
 """Events whose `index` is an entry that the store has reached. By S3, the write-ahead log has that entry on disk, so a
 later start with a shorter log proves a disk rollback."""
 ROLLBACK_CODES: Final = ("lost-entries", "old-boot", "returning")
-_OLD_BOOT: Final = "peer.hello.refused", "old-boot"
 _JOIN_S: Final = 60.0
 """A process that starts on an empty data directory reveals within this time which cluster it is meant to join."""
 _SAME_LOSS_S: Final = 10.0
@@ -147,13 +146,18 @@ def rollbacks(logs: Logs) -> Iterator[Finding]:
                 ended_s = finding.ended_s
 
 
+def is_by_refuser(refusal: Event) -> bool:
+    """Return whether the node that logged a refusal made it. A dialer checks the hello that answers its own too."""
+    return refusal.name == "peer.hello.refused" or refusal.line.get("is_own") is True
+
+
 def may_be_old_boot(logs: Logs, name: str, run: list[Event]) -> bool:
     """Return whether these lines may only be about a hello that arrived after its sender had restarted.
 
     Such a hello has an old boot number too. But a member that was really rolled back is refused again, or says so.
     """
     until_s = run[0].at_s + LOADED_S
-    if not all((one.name, one.text("code")) == _OLD_BOOT and one.at_s < until_s for one in run):
+    if not all(is_by_refuser(one) and one.text("code") == "old-boot" and one.at_s < until_s for one in run):
         return False
     links = logs.named(*LINK_UP, since_s=run[0].at_s, until_s=until_s)
     has_ended = all(one.line.get("began") and logs.end_of([one]) < until_s for one in run if not one.is_end)

@@ -9,7 +9,7 @@ from typing import Final
 
 from coord.observe.explain.event import LINK_UP, STARTED, Event, listed
 from coord.observe.explain.logs import Finding, Logs, count_of, runs
-from coord.observe.explain.rules.directories import ROLLBACK_CODES, may_be_old_boot
+from coord.observe.explain.rules.directories import ROLLBACK_CODES, is_by_refuser, may_be_old_boot
 from coord.observe.explain.rules.times import LOADED_S, RETRIES_S, ROUNDING_S, SETTLING_S
 from coord.reasons import ReasonCode
 
@@ -170,7 +170,7 @@ def _may_be_old_hello(logs: Logs, name: str, run: list[Event]) -> bool:
     came from a process on a copy of the data directory.
     """
     first = run[0]
-    is_one_moment = all(one.name == "peer.hello.refused" and one.at_s < first.at_s + LOADED_S for one in run)
+    is_one_moment = all(is_by_refuser(one) and one.at_s < first.at_s + LOADED_S for one in run)
     if first.text("code") not in _COPIED or not is_one_moment:
         return False
     # With this code, the node itself was in doubt. Only a log that goes on without a new link rules out the restart.
