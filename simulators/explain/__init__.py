@@ -70,8 +70,8 @@ the answer may lack what follows the colon:
   revoke, which counts as the holder's own.
 - the actor got no answer from that entry: the actor's name and address.
 - a lease that was granted during the faults expires without a refusal: the cause.
-- the holder gave up before its first refusal, or an outage of half a TTL comes between its last refusal and the expiry:
-  the refusals.
+- the holder gave up before its first refusal, or an outage of half a TTL comes between the expiry and its last refusal
+  before it gave up: the refusals.
 - a restore comes between the last refusal and the expiry, or a client of coord held the lease during a restore: the
   refusals.
 - a holder gave up its session, and revoked the lease before it expired: everything, because its report may not arrive.

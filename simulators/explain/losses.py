@@ -268,18 +268,22 @@ def _was_refused(loss: Fact, truth: Truth) -> bool:
     return loss.details["how"] == "expiry" and bool(_before("refusal", loss, truth))
 
 
+def _refused_while_holding_s(loss: Fact, truth: Truth) -> list[float]:
+    """Return the times of the refusals before the holder gave up. After that, only its cleanup is refused."""
+    # The holder may record that it gave up only after the expiry, when it has finished its cleanup.
+    reports = _of_holder("holder gave up", loss.details["holder"][1], truth)
+    gave_up_s = min((one.began_s - one.details["ago_s"] for one in reports), default=inf)
+    return [one.began_s for one in _before("refusal", loss, truth) if one.began_s <= gave_up_s]
+
+
 def _outage_follows_refusals(loss: Fact, truth: Truth) -> bool:
     """The holder may then have given up because of the outage, so either cause is true."""
-    last_s = max(one.began_s for one in _before("refusal", loss, truth))
+    last_s = max(_refused_while_holding_s(loss, truth), default=inf)
     return any(min(end_s, loss.began_s) - max(start_s, last_s) >= TTL_S / 2 for start_s, end_s in truth.commit_gaps())
 
 
 def _gave_up_first(loss: Fact, truth: Truth) -> bool:
-    """Return whether the holder gave up before its first refusal. Only its cleanup was refused then, and no renewal."""
-    first_s = min(one.began_s for one in _before("refusal", loss, truth))
-    # The holder may record that only after the expiry, when it has finished its cleanup.
-    reports = _of_holder("holder gave up", loss.details["holder"][1], truth)
-    return any(one.began_s - one.details["ago_s"] < first_s for one in reports)
+    return not _refused_while_holding_s(loss, truth)
 
 
 def _restore_ended_session(loss: Fact, truth: Truth) -> bool:

@@ -275,6 +275,15 @@ def test_a_refusal_after_the_holder_gave_up_is_no_refused_renewal(gave_up_s: flo
     assert why_false(entry(loss(2), why=Why.REFUSED), actions) == why
 
 
+@pytest.mark.parametrize(("gave_up_s", "cause"), [(7.5, "expiry in a fault"), (8.5, "refused renewals")])
+def test_a_refused_cleanup_does_not_hide_the_outage_in_which_a_holder_gave_up(gave_up_s: float, cause: str) -> None:
+    actions = [did(0, "process", "n1"), of_holder(5, "is refused", 2), of_holder(8.1, "is refused", 2)]
+    actions += [of_holder(gave_up_s, "holder gives up", 2, ago_s=0), lost(11, 2, "expiry")]
+    actions += [did(tick / 4, "commit") for tick in range(240) if not 24 < tick < 32]
+    truth = Truth([*sorted(actions, key=lambda one: one["at"]), did(60, "end")])
+    assert [cause_of(one, truth) for one in truth.find(["lost lock"], None, 0, 60)] == [cause]
+
+
 @pytest.mark.parametrize(
     ("name", "restored_s", "is_demanded"),
     [("holder2", 5, False), ("holder2", 7, False), ("holder2", 11, True), ("", 5, True), ("", 7, False)],
