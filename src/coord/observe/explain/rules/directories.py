@@ -147,7 +147,7 @@ def rollbacks(logs: Logs) -> Iterator[Finding]:
 
 
 def is_by_refuser(refusal: Event) -> bool:
-    """Return whether the node that logged a refusal made it. A dialer checks the hello that answers its own too."""
+    """Return whether a refusal was logged by the refusing side. A dialer can refuse the answer to its hello too."""
     return refusal.name == "peer.hello.refused" or refusal.line.get("is_own") is True
 
 

@@ -166,8 +166,8 @@ def _working(logs: Logs, outages: list[Outage], began_s: float, ended_s: float) 
             working.add((sender, receiver))
         # Messages from `sender` to `receiver` were lost. The opposite direction worked if its link stayed up for longer
         # than a ping timeout. A shorter time is enough if `sender` is a follower that kept `receiver` as its leader,
-        # since it must have been getting heartbeats. It must still follow when the link ends, because a fault can begin
-        # up to a second after an idle link fell silent.
+        # since it must have been getting heartbeats. The follower must still have that leader when the link ends,
+        # because a fault can begin up to a second after an idle link fell silent.
         is_quiet = not any((one.sender, one.receiver) == (receiver, sender) for one in outages)
         checked_s = began_s, began_s + _FOLLOWS_S, told_s
         keeps = is_quiet and all(_follows(logs, sender, receiver, at_s) for at_s in checked_s)
