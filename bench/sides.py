@@ -22,6 +22,7 @@ BUILT = BENCH.parent / "build"
 NODES = 3
 QUOTA_BYTES = 8 << 30
 """The quota of every node. It is large enough that no row ends in an alarm."""
+RETURN_TIMEOUT_S = 60.0
 CLEAR_PEAK = "5"
 """Written to /proc/PID/clear_refs, this restarts the measurement of peak memory."""
 MEMORY_FILE_SYSTEMS = {"tmpfs", "ramfs"}
@@ -71,7 +72,22 @@ class ClusterSide:
         return leader_of(self.members, self.system)
 
     def restart(self, member: Server) -> None:
-        member.start()
+        """Start a killed member again.
+
+        A member of etcd sometimes stays unhealthy after that. Its gap has been measured by then, so etcd gets a new
+        cluster for the next pair. The same fault in coord ends the benchmark.
+        """
+        member.spawn()
+        try:
+            member.wait_ready(RETURN_TIMEOUT_S)
+        except AssertionError as error:
+            if self.system != "etcd":
+                raise
+            print(f"etcd gets a new cluster, because {member.name} is {error}", file=sys.stderr, flush=True)
+            self.stop()
+            for one in self.members:
+                shutil.rmtree(one.data)
+            self.start()
 
     def delay_syncs(self, delay_ms: float) -> None:
         """Make each sync take longer, from the next start on."""
