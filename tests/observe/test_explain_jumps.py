@@ -159,6 +159,34 @@ def test_a_repeated_boot_number_is_no_jump_although_the_earlier_process_has_left
     assert told(kept)[2] == []
 
 
+def rollback_of_n2(at_n1: int = 1, at_n2: int = 1, code: str = "old-boot", **fields: object) -> list[Line]:
+    """Return logs that were rotated just before n2 started on an older disk. Each node logs so many refusals."""
+    scene = Scene(2)
+    first = len(scene.lines)
+    scene.end(2)
+    scene.boots[2] = 0
+    scene.start(2)
+    scene.say(2, "peer.link.refused", member=3, name="n3", code="old-boot")  # There is no log of n3.
+    for _ in range(at_n1):
+        scene.say(1, "peer.hello.refused", member=2, name="n2", code=code, peer=f"10.0.0.{len(scene.lines)}:1")
+    for member in range(at_n2):
+        scene.say(2, "peer.link.refused", member=1 + 8 * member, name="n1", code=code, **fields)
+    scene.say(2, "peer.link.opened", member=1, name="n1", boot=1)  # This adds a line for the end of the refusals.
+    return scene.lines[first:]
+
+
+@pytest.mark.parametrize("by_s", [300, -300])
+@pytest.mark.parametrize("code", ["old-boot", "returning"])
+def test_the_refusal_of_a_rolled_back_member_shows_the_offset_of_its_clock(code: str, by_s: float) -> None:
+    offsets = read(jumped(rollback_of_n2(code=code), 0, by_s))[1].read[0].offsets
+    assert offsets.get("n2", 0) - offsets.get("n1", 0) == pytest.approx(by_s, abs=0.05)
+
+
+@pytest.mark.parametrize("doubt", [{"at_n1": 2}, {"at_n2": 2}, {"is_own": True}, {"code": "not-ready"}], ids=str)
+def test_two_refusals_that_need_not_be_one_handshake_show_no_offset(doubt: dict[str, object]) -> None:
+    assert read(jumped(rollback_of_n2(**doubt), 0, 300))[1].read[0].offsets == {}
+
+
 def test_a_link_of_a_process_whose_start_is_missing_is_not_paired_with_one_of_its_successor() -> None:
     scene = Scene()
     first = len(scene.lines)

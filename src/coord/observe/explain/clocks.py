@@ -16,7 +16,7 @@ from statistics import median_low
 from typing import Final
 
 from coord.observe.explain.coverage import Coverage
-from coord.observe.explain.event import LINK_UP, Event
+from coord.observe.explain.event import LINK_UP, ROLLBACK_CODES, Event
 
 _SAME_S: Final = 0.05
 """Two nodes normally log the same occurrence within this time of each other. Clock offsets no larger than this are not
@@ -34,6 +34,11 @@ _CAUSES: Final = ("raft.election.won", "raft.election.started", "peer.link.accep
 timestamps show the opposite order, the two clocks differ."""
 
 
+def _refuses_rollback(event: Event) -> bool:
+    """Return whether the event is one end of a handshake in which a dialer was refused for its rolled-back disk."""
+    return event.text("code") in ROLLBACK_CODES and not event.is_end and not event.line.get("is_own")
+
+
 def _moments(event: Event, other: str) -> Iterator[Hashable]:
     """Yield keys that identify the occurrence which `event` records, such as the election of one term.
 
@@ -49,6 +54,10 @@ def _moments(event: Event, other: str) -> Iterator[Hashable]:
             yield "link", event.node, other
         case "peer.link.accepted":
             yield "link", other, event.node
+        case "peer.link.refused" if _refuses_rollback(event):
+            yield event.text("code"), event.node, other
+        case "peer.hello.refused" if _refuses_rollback(event):
+            yield event.text("code"), other, event.node
         case "peer.process.gone":
             yield "gone", other
         case "node.shutdown.finished":
@@ -252,7 +261,11 @@ def find_offsets(events: Sequence[Event], coverage: Coverage) -> dict[str, float
             for our, their in product(times[one][-_REPEATS_MAX:], times[other][-_REPEATS_MAX:]):
                 if partners.may_be(our, their):
                     difference = their.logged_s - our.logged_s
-                    differences[one, other].append((difference, moment, partners.are_sure(our, their)))
+                    # A rolled-back member repeats a boot number, so none of its links is sure. Its refusal is sure if
+                    # neither log has a second one to confuse it with.
+                    is_only_refusal = _refuses_rollback(our) and len(times[one]) == len(times[other]) == 1
+                    is_sure = is_only_refusal or partners.are_sure(our, their)
+                    differences[one, other].append((difference, moment, is_sure))
                     earlier, later = (our, their) if difference > 0 else (their, our)
                     if later.name in _CAUSES and earlier.name not in _CAUSES and 0 < abs(difference) < _NEAR_S:
                         ahead.add((later.node, earlier.node))

@@ -20,6 +20,8 @@ ended."""
 STARTED: Final = "node.identity.loaded"
 DOWNTIME: Final = "node.downtime.measured"
 LINK_UP: Final = ("peer.link.opened", "peer.link.accepted")
+ROLLBACK_CODES: Final = ("lost-entries", "old-boot", "returning")
+"""The codes with which a member is refused after its disk was rolled back."""
 ERRORS: Final = ("node.process.failed", "wal.sync.failed", "store.flush.failed")
 """The fatal error events: a process exits after logging any of them."""
 _LAST_WORDS: Final = frozenset({*ERRORS, "node.shutdown.started", "node.shutdown.finished"})

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from math import inf
 from typing import Final
 
-from coord.observe.explain.event import ERRORS, LINK_UP, STARTED, Event
+from coord.observe.explain.event import ERRORS, LINK_UP, ROLLBACK_CODES, STARTED, Event
 from coord.observe.explain.logs import AT, Finding, Logs, RiskyAdvice, runs
 from coord.observe.explain.rules.times import LOADED_S, SETTLING_S
 from coord.reasons import ReasonCode
@@ -15,7 +15,6 @@ from coord.reasons import ReasonCode
 _STORED: Final = ("snapshot.file.finished", "wal.segment.released")
 """Events whose `index` is an entry that the store has reached. By S3, the write-ahead log has that entry on disk, so a
 later start with a shorter log proves a disk rollback."""
-ROLLBACK_CODES: Final = ("lost-entries", "old-boot", "returning")
 _JOIN_S: Final = 60.0
 """A process that starts on an empty data directory reveals within this time which cluster it is meant to join."""
 _SAME_LOSS_S: Final = 10.0

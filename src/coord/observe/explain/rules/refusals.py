@@ -7,9 +7,9 @@ from collections.abc import Iterator
 from math import inf
 from typing import Final
 
-from coord.observe.explain.event import LINK_UP, STARTED, Event, listed
+from coord.observe.explain.event import LINK_UP, ROLLBACK_CODES, STARTED, Event, listed
 from coord.observe.explain.logs import Finding, Logs, count_of, runs
-from coord.observe.explain.rules.directories import ROLLBACK_CODES, is_by_refuser, may_be_old_boot
+from coord.observe.explain.rules.directories import is_by_refuser, may_be_old_boot
 from coord.observe.explain.rules.times import LOADED_S, RETRIES_S, ROUNDING_S, SETTLING_S
 from coord.reasons import ReasonCode
 
