@@ -245,19 +245,33 @@ async def wait_for_a_lock(session: coord.Session) -> None:
             await asyncio.sleep(0)
 
 
+@contextlib.asynccontextmanager
+async def move_on_after(seconds: float) -> AsyncGenerator[None]:
+    """Run a block under `asyncio.timeout`, and suppress its expiry as all releases from Python 3.11.3 on would.
+
+    Until 3.11.2, which Debian 12 has, a timeout swallows nothing if the task had been cancelled before the block began.
+    That would hide the faults that the tests below look for.
+    """
+    cancelling = asyncio.current_task().cancelling()
+    try:
+        async with asyncio.timeout(seconds) as timeout:
+            yield
+    except (TimeoutError, asyncio.CancelledError):
+        if not timeout.expired() or asyncio.current_task().cancelling() > cancelling:
+            raise
+
+
 async def wait_under_a_timeout(session: coord.Session) -> None:
-    with contextlib.suppress(TimeoutError):
-        async with asyncio.timeout(0):
-            await asyncio.sleep(1)
+    async with move_on_after(0):
+        await asyncio.sleep(1)
 
 
 async def clean_up_past_a_timeout(session: coord.Session) -> None:
-    with contextlib.suppress(TimeoutError):
-        async with asyncio.timeout(1):
-            try:
-                await asyncio.sleep(5)
-            finally:
-                await asyncio.sleep(5)
+    async with move_on_after(1):
+        try:
+            await asyncio.sleep(5)
+        finally:
+            await asyncio.sleep(5)
 
 
 @pytest.mark.parametrize("then", [wait_for_a_lock, wait_under_a_timeout, clean_up_past_a_timeout])
