@@ -66,6 +66,7 @@ _EXPIRING: Final = b"expiring"
 """A counter with the shortest TTL, which must be gone at the end."""
 _KEYS_PER_S: Final = 10
 """All programs race for the same key, which changes this often."""
+_GAP_S: Final = 1.0
 _CATCH_UP_S: Final = 15.0
 """A client notices a silent link within ten seconds."""
 _IN_DOUBT: Final = (Outcome.OPEN, Outcome.UNKNOWN, Outcome.CANCELLED)
@@ -114,6 +115,21 @@ class Programs:
             await operator.request(Method.CLUSTER_VERSION, ADDS.since - (randomness.random() < 0.3))
             await trio.sleep(randomness.uniform(0.2, 1.5))
 
+    async def lose_events(self, randomness: random.Random) -> None:
+        """Lose what one program is sent while the others go on compacting, so that its view must read all keys again.
+
+        The random faults seldom do that, because most of them either delay events or stop all programs alike.
+        """
+        program = f"p{randomness.randrange(self.plan.programs)}"
+        await trio.sleep(randomness.uniform(0.5, self.plan.seconds - _GAP_S))
+        members = self.cluster.names
+        for member in members:
+            self.cluster.cut(member, program)
+        await trio.sleep(_GAP_S)
+        for member in members:
+            self.cluster.reset(member, program)
+            self.cluster.network.heal(member, program)
+
     async def _work(self, name: str, randomness: random.Random) -> None:
         try:
             async with self.cluster.client(timeout=self.plan.timeout) as client, trio.open_nursery() as nursery:
@@ -128,11 +144,15 @@ class Programs:
             return
 
     async def _churn(self, client: Client, randomness: random.Random) -> None:
+        once = b"once/"
         while trio.current_time() < self.ends_at:
             await trio.sleep(randomness.uniform(0.05, 0.5))
             key = b"churn/%d" % randomness.randrange(4)
             with suppress(CoordError):
                 await (client.put(key, randomness.randbytes(1)) if randomness.random() < 0.6 else client.delete(key))
+                # A view that misses a delete is put right by the key's next change. So these keys never come back.
+                await client.delete(once)
+                await client.put(once := b"once/%d" % randomness.getrandbits(32), b"")
                 self.revision = max(self.revision, client.revision)
                 if randomness.random() < 0.3:
                     await client.compact(client.revision)
@@ -246,6 +266,7 @@ async def _play(report: Report, trace: Trace) -> None:
             for index in range(plan.programs):
                 nursery.start_soon(programs.supervise, f"p{index}", fork(randomness))
             nursery.start_soon(programs.change_versions, fork(randomness))
+            nursery.start_soon(programs.lose_events, fork(randomness))
             await nemesis.run(plan.tracks)
             await trio.sleep_until(programs.ends_at)
             await trio.sleep(0.01)  # a program that was just killed leaves `views`
