@@ -167,6 +167,7 @@ def rollback_of_n2(at_n1: int = 1, at_n2: int = 1, code: str = "old-boot", **fie
     scene.boots[2] = 0
     scene.start(2)
     scene.say(2, "peer.link.refused", member=3, name="n3", code="old-boot")  # There is no log of n3.
+    # Each refusal gets another peer or member id, because the log only counts a line that repeats an earlier one.
     for _ in range(at_n1):
         scene.say(1, "peer.hello.refused", member=2, name="n2", code=code, peer=f"10.0.0.{len(scene.lines)}:1")
     for member in range(at_n2):
