@@ -159,33 +159,46 @@ def test_a_repeated_boot_number_is_no_jump_although_the_earlier_process_has_left
     assert told(kept)[2] == []
 
 
-def rollback_of_n2(at_n1: int = 1, at_n2: int = 1, code: str = "old-boot", **fields: object) -> list[Line]:
-    """Return logs that were rotated just before n2 started on an older disk. Each node logs so many refusals."""
+def rollback_of_n2(code: str = "old-boot", quoted: str = "start 1 of n2", *, n3_after_s: float = 0) -> list[Line]:
+    """Return logs that were rotated just before n2 started on an older disk.
+
+    n1 refuses n2, which logs the reason `quoted`. Then n3 refuses n2 as n1 did, and n4 refuses a later start. There
+    is no log of these two.
+    """
     scene = Scene(2)
     first = len(scene.lines)
     scene.end(2)
     scene.boots[2] = 0
     scene.start(2)
-    scene.say(2, "peer.link.refused", member=3, name="n3", code="old-boot")  # There is no log of n3.
-    # Each refusal gets another peer or member id, because the log only counts a line that repeats an earlier one.
-    for _ in range(at_n1):
-        scene.say(1, "peer.hello.refused", member=2, name="n2", code=code, peer=f"10.0.0.{len(scene.lines)}:1")
-    for member in range(at_n2):
-        scene.say(2, "peer.link.refused", member=1 + 8 * member, name="n1", code=code, **fields)
-    scene.say(2, "peer.link.opened", member=1, name="n1", boot=1)  # This adds a line for the end of the refusals.
+    scene.say(1, "peer.hello.refused", member=2, name="n2", code=code, peer="10.0.0.2:1", reason="start 1 of n2")
+    scene.say(2, "peer.link.refused", member=1, name="n1", code=code, reason=f"http://n1: {quoted}")
+    scene.say(2, "peer.link.opened", member=1, name="n1", boot=1)  # This adds a line for the end of the refusal.
+    scene.now_s += n3_after_s
+    scene.say(2, "peer.link.refused", member=3, name="n3", code=code, reason="http://n3: start 1 of n2")
+    scene.now_s += 30
+    scene.say(2, "peer.link.refused", member=4, name="n4", code="old-boot", reason="http://n4: start 5 of n2")
     return scene.lines[first:]
 
 
 @pytest.mark.parametrize("by_s", [300, -300])
-@pytest.mark.parametrize("code", ["old-boot", "returning"])
+@pytest.mark.parametrize("code", ["old-boot", "lost-entries"])
 def test_the_refusal_of_a_rolled_back_member_shows_the_offset_of_its_clock(code: str, by_s: float) -> None:
-    offsets = read(jumped(rollback_of_n2(code=code), 0, by_s))[1].read[0].offsets
+    offsets = read(jumped(rollback_of_n2(code), 0, by_s))[1].read[0].offsets
     assert offsets.get("n2", 0) - offsets.get("n1", 0) == pytest.approx(by_s, abs=0.05)
 
 
-@pytest.mark.parametrize("doubt", [{"at_n1": 2}, {"at_n2": 2}, {"is_own": True}, {"code": "not-ready"}], ids=str)
-def test_two_refusals_that_need_not_be_one_handshake_show_no_offset(doubt: dict[str, object]) -> None:
-    assert read(jumped(rollback_of_n2(**doubt), 0, 300))[1].read[0].offsets == {}
+DOUBTS = {
+    "the refusals are of different rollbacks": {"quoted": "start 2 of n2"},
+    "n2 has refused the answer of n1, and as in 0.10 does not say so": {"quoted": "start 1 of n1"},
+    "the same copy was put back twice": {"n3_after_s": 1.5},
+    "every rollback has this reason": {"code": "returning"},
+    "the refusal is not for a rollback": {"code": "not-ready"},
+}
+
+
+@pytest.mark.parametrize("doubt", DOUBTS)
+def test_two_refusals_that_need_not_be_one_handshake_show_no_offset(doubt: str) -> None:
+    assert read(jumped(rollback_of_n2(**DOUBTS[doubt]), 0, 300))[1].read[0].offsets == {}
 
 
 def test_a_link_of_a_process_whose_start_is_missing_is_not_paired_with_one_of_its_successor() -> None:

@@ -17,6 +17,7 @@ from typing import Final
 
 from coord.observe.explain.coverage import Coverage
 from coord.observe.explain.event import LINK_UP, ROLLBACK_CODES, Event
+from coord.observe.explain.old_texts import quotes
 
 _SAME_S: Final = 0.05
 """Two nodes normally log the same occurrence within this time of each other. Clock offsets no larger than this are not
@@ -35,8 +36,8 @@ timestamps show the opposite order, the two clocks differ."""
 
 
 def _refuses_rollback(event: Event) -> bool:
-    """Return whether the event is one end of a handshake in which a dialer was refused for its rolled-back disk."""
-    return event.text("code") in ROLLBACK_CODES and not event.is_end and not event.line.get("is_own")
+    """Return whether the event is one end of a handshake in which a member was refused for its rolled-back disk."""
+    return event.text("code") in ROLLBACK_CODES and not event.is_end
 
 
 def _moments(event: Event, other: str) -> Iterator[Hashable]:
@@ -149,6 +150,7 @@ class _Partners:
         self._first_links: set[Event] = set()  # The events that record the first link between two particular processes.
         self._renewed_links: set[Event] = set()  # The links to a member whose earlier process was linked before.
         self._prompt_votes: set[tuple[str, int]] = set()
+        self._refusals = list(filter(_refuses_rollback, events))
         self._follow_links(events, coverage)
         asked_s: dict[tuple[str, int], float] = {}
         for event in (one for one in events if one.line.get("pre") is False):
@@ -201,10 +203,14 @@ class _Partners:
         return event.text("name") or self._names.get(event.text("member"), "")
 
     def may_be(self, one: Event, other: Event) -> bool:
-        """Return whether two events can be the two ends of one occurrence, judging by their boot numbers.
+        """Return whether two events can be the two ends of one occurrence.
 
-        They cannot if one of them names a different process than the one that logged the other event.
+        They cannot if one of them names a different process than the one that logged the other event, or if a dialer
+        quotes another reason than the one that the refusing node gave.
         """
+        if _refuses_rollback(one):
+            refuser, dialer = (one, other) if one.name == "peer.hello.refused" else (other, one)
+            return quotes(dialer.text("reason"), refuser.text("reason"))
         return all(
             not our.number("boot") or self._process.get(their) in (None, (our.text("member"), our.number("boot")))
             for our, their in ((one, other), (other, one))
@@ -220,11 +226,26 @@ class _Partners:
         if one.line.get("pre") is False:
             earlier, later = sorted((one, other), key=attrgetter("logged_s"))
             return (later.node, later.term) in self._prompt_votes or later.logged_s > earlier.logged_s + _HELD_S_MAX
+        if _refuses_rollback(one):
+            return self._is_only_occasion(one if one.name == "peer.hello.refused" else other)
         # A process whose start is not in the logs has no known boot number. It saw its partner's predecessor end, so it
         # can only be the first process of its member that the partner was linked to.
         known = [end for end in (one, other) if end in self._process]
         is_same = len(known) == 2 or any(end not in self._renewed_links for end in known)
         return self._first_links >= {one, other} and is_same
+
+    def _is_only_occasion(self, refusal: Event) -> bool:
+        """Return whether the reason for a refusal belongs to one moment, as far as any of the logs shows.
+
+        A rolled-back member repeats a boot number, so none of its links is sure, and only its refusal is left. The
+        reason names the boot number or the last log index, which tells most rollbacks apart. The reason for "returning"
+        is the same in all of them.
+        """
+        times_s: dict[str, list[float]] = defaultdict(list)
+        for event in self._refusals:
+            if quotes(event.text("reason"), refusal.text("reason")):
+                times_s[event.node].append(event.logged_s)
+        return refusal.text("code") != "returning" and all(max(one) - min(one) < _NEAR_S for one in times_s.values())
 
 
 def first_links(events: Sequence[Event], coverage: Coverage) -> Iterator[tuple[Event, Event]]:
@@ -261,11 +282,7 @@ def find_offsets(events: Sequence[Event], coverage: Coverage) -> dict[str, float
             for our, their in product(times[one][-_REPEATS_MAX:], times[other][-_REPEATS_MAX:]):
                 if partners.may_be(our, their):
                     difference = their.logged_s - our.logged_s
-                    # A rolled-back member repeats a boot number, so none of its links is sure. Its refusal is sure if
-                    # neither log has a second one to confuse it with.
-                    is_only_refusal = _refuses_rollback(our) and len(times[one]) == len(times[other]) == 1
-                    is_sure = is_only_refusal or partners.are_sure(our, their)
-                    differences[one, other].append((difference, moment, is_sure))
+                    differences[one, other].append((difference, moment, partners.are_sure(our, their)))
                     earlier, later = (our, their) if difference > 0 else (their, our)
                     if later.name in _CAUSES and earlier.name not in _CAUSES and 0 < abs(difference) < _NEAR_S:
                         ahead.add((later.node, earlier.node))
