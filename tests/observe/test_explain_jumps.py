@@ -172,19 +172,28 @@ def rollback_of_n2(code: str = "old-boot", quoted: str = "start 1 of n2", *, n3_
     scene.start(2)
     scene.say(1, "peer.hello.refused", member=2, name="n2", code=code, peer="10.0.0.2:1", reason="start 1 of n2")
     scene.say(2, "peer.link.refused", member=1, name="n1", code=code, reason=f"http://n1: {quoted}")
-    scene.say(2, "peer.link.opened", member=1, name="n1", boot=1)  # This adds a line for the end of the refusal.
+    scene.say(2, "peer.link.opened", member=1, name="n1", boot=1)
     scene.now_s += n3_after_s
     scene.say(2, "peer.link.refused", member=3, name="n3", code=code, reason="http://n3: start 1 of n2")
     scene.now_s += 30
+    scene.say(2, "peer.link.opened", member=3, name="n3", boot=1)  # The end of the refusal has its reason too.
     scene.say(2, "peer.link.refused", member=4, name="n4", code="old-boot", reason="http://n4: start 5 of n2")
     return scene.lines[first:]
 
 
-@pytest.mark.parametrize("by_s", [300, -300])
+def offset_of_n2(lines: list[Line], by_s: float, refuser: str) -> float:
+    """Set the clock of n2 ahead, and return the offset that is found. n1 is renamed, to sort before or after n2."""
+    renamed = json.loads(json.dumps(jumped(lines, 0, by_s)).replace('"n1"', f'"{refuser}"'))
+    offsets = read(renamed)[1].read[0].offsets
+    return offsets.get("n2", 0) - offsets.get(refuser, 0)
+
+
+@pytest.mark.parametrize(("by_s", "refuser"), [(300, "n1"), (-300, "n1"), (300, "n9")])
 @pytest.mark.parametrize("code", ["old-boot", "lost-entries"])
-def test_the_refusal_of_a_rolled_back_member_shows_the_offset_of_its_clock(code: str, by_s: float) -> None:
-    offsets = read(jumped(rollback_of_n2(code), 0, by_s))[1].read[0].offsets
-    assert offsets.get("n2", 0) - offsets.get("n1", 0) == pytest.approx(by_s, abs=0.05)
+def test_the_refusal_of_a_rolled_back_member_shows_the_offset_of_its_clock(
+    code: str, by_s: float, refuser: str
+) -> None:
+    assert offset_of_n2(rollback_of_n2(code), by_s, refuser) == pytest.approx(by_s, abs=0.05)
 
 
 DOUBTS = {
@@ -196,9 +205,10 @@ DOUBTS = {
 }
 
 
+@pytest.mark.parametrize("refuser", ["n1", "n9"])
 @pytest.mark.parametrize("doubt", DOUBTS)
-def test_two_refusals_that_need_not_be_one_handshake_show_no_offset(doubt: str) -> None:
-    assert read(jumped(rollback_of_n2(**DOUBTS[doubt]), 0, 300))[1].read[0].offsets == {}
+def test_two_refusals_that_need_not_be_one_handshake_show_no_offset(doubt: str, refuser: str) -> None:
+    assert offset_of_n2(rollback_of_n2(**DOUBTS[doubt]), 300, refuser) == 0
 
 
 def test_a_link_of_a_process_whose_start_is_missing_is_not_paired_with_one_of_its_successor() -> None:
