@@ -12,6 +12,7 @@ from coord.node.identity.hello_check import clone_error
 from coord.observe.explain.clocks import _likeliest, _offsets
 from coord.observe.explain.event import show_second, show_time
 from coord.reasons import ReasonCode
+from simulators.explain.damage import shifted
 
 from .test_explain_evidence import Line, kinds, read
 
@@ -51,7 +52,9 @@ class Story:
             self.say(at_s, node, event, other, **{"boot": 1} | fields)
 
     def go_on(self, at_s: float) -> None:
+        """Let the logs go on until a time. A single line would not do, since it could be the first after a pause."""
         for name in self.names:
+            self.say(at_s - 0.3, name, "wal.segment.rolled")
             self.say(at_s, name, "wal.segment.rolled")
 
     def lose_log(self, node: str) -> None:
@@ -420,6 +423,31 @@ def test_a_log_that_ends_as_its_process_wakes_up_proves_no_cut() -> None:
     assert story.kinds == ["unknown"]
 
 
+@pytest.mark.parametrize("behind_s", [0, 100])
+@pytest.mark.parametrize(
+    ("times_s", "kind"),
+    [
+        ([16], "unknown"),
+        ([9, 16, 16.1], "unknown"),
+        ([13, 16], "partition"),
+        ([16, 16.1, 16.2, 16.3], "partition"),
+    ],
+)
+def test_a_log_that_ends_with_a_client_after_a_silence_proves_no_cut(
+    times_s: list[float], kind: str, behind_s: float
+) -> None:
+    story = Story()
+    story.link(0.2, "n1", "n2")
+    story.link(0.2, "n2", "n1")
+    story.say(12, "n1", "peer.link.lost", "n2", direction="out", end="silent")
+    for at_s in times_s:
+        story.say(at_s, "n2", "client.connection.closed")
+    story.lines = [one for one in story.lines if one["node"] == "n1"] + shifted(
+        [one for one in story.lines if one["node"] == "n2"], -behind_s
+    )
+    assert story.kinds == [kind]
+
+
 def test_a_member_that_has_just_started_is_not_cut_off() -> None:
     story = Story()
     story.lose_log("n2")
@@ -564,6 +592,7 @@ def test_a_late_vote_alone_is_no_cut() -> None:
     story.say(10, "n2", "raft.leader.lost", leader="a", reason=UNHEARD)
     story.say(10, "n2", "raft.election.started", pre=True)
     story.say(30, "n2", "wal.segment.rolled")
+    story.say(29, "n3", "wal.segment.rolled")
     story.say(30, "n3", "wal.segment.rolled")
     assert story.kinds == ["unknown"]
 

@@ -23,7 +23,9 @@ STRETCHES_MAX: Final = 10_000
 oldest are dropped."""
 _CONCURRENT_MAX: Final = 8
 _STARTING_S: Final = 60.0
+_SILENCE_S: Final = 0.25
 _FIRST: Final = attrgetter("first_s", "first_seq")
+Span = tuple[float, float]
 
 
 @define
@@ -44,6 +46,8 @@ class Stretch:
     last_place: int
     debug_lines: int
     """How many debug lines the process wrote just before the first line of this stretch."""
+    silence: Span = (-inf, -inf)
+    """The times of the last two neighbouring lines that are more than `_SILENCE_S` apart."""
 
     def follows(self, seq: int) -> bool:
         """Return whether this stretch directly follows line number `seq`, ignoring debug lines."""
@@ -92,6 +96,9 @@ class Numbering:
                 (one.first_s <= last.last_s and last.first_seq <= one.first_seq <= last.last_seq)
                 or (one.cluster and one.follows(last.last_seq))
             ):
+                if one.first_s > last.last_s + _SILENCE_S:
+                    last.silence = last.last_s, one.first_s
+                last.silence = max(last.silence, one.silence)
                 last.last_s = max(last.last_s, one.last_s)
                 last.last_seq = max(last.last_seq, one.last_seq)
                 last.last_place = max(last.last_place, one.last_place)
@@ -133,9 +140,6 @@ def _continued(runs: list[Run], one: Stretch) -> Run | None:
     return next((run for run in latest if run.stretches[-1].last_seq < one.first_seq), None)
 
 
-Span = tuple[float, float]
-
-
 class Coverage:
     """Answers in which time spans each node's log is complete, and when each of its processes ran.
 
@@ -152,6 +156,7 @@ class Coverage:
         self._starts: dict[str, list[float]] = defaultdict(list)
         self._has_info: dict[str, bool] = {}
         self._hidden: dict[str, list[Span]] = defaultdict(list)
+        self._silences: dict[tuple[str, float], Span] = {}
         for run in runs:
             self._add(run, offsets.get(run.node, 0.0))
 
@@ -170,6 +175,7 @@ class Coverage:
             follows = one.follows(seq)
             running.append((running.pop()[0] if follows and seq else first_s, last_s))
             whole.append((whole.pop()[0] if follows and (seq or self._has_info.get(node)) else first_s, last_s))
+            self._silences[node, last_s] = one.silence[0] - offset_s, one.silence[1] - offset_s
             seq = one.last_seq
         self._has_info[node] = any(one.has_info for one in run.stretches)
 
@@ -189,6 +195,13 @@ class Coverage:
         Return minus infinity if the log does not cover `at_s`.
         """
         return _end_of(self._whole[node], at_s) if at_s > self._kept_since_s else -inf
+
+    def last_silence(self, node: str, last_s: float) -> Span:
+        """Return when the node was last silent, in the part of its log that ends at `last_s`.
+
+        `last_s` is a result of `whole_until`. Both times are minus infinity if no silence is known.
+        """
+        return self._silences.get((node, last_s), (-inf, -inf))
 
     def is_whole(self, node: str, since_s: float, until_s: float) -> bool:
         """Return whether the node's log has no missing line between `since_s` and `until_s`.

@@ -232,9 +232,13 @@ def _excludes_pause(logs: Logs, name: str, outage: Outage) -> bool:
     since_s = (outage.began_s + first.at_s) / 2
     last_s = coverage.whole_until(name, since_s)
     own = [one for one in logs.events_of(name, since_s, min(last_s, outage.ended_s + _WAKE_S_MAX)) if not one.is_end]
+    if not own:
+        # The first lines after a pause can be of kinds that are not kept as events, such as a closed client connection.
+        silent_since_s, silent_until_s = coverage.last_silence(name, last_s)
+        return silent_since_s >= since_s or silent_until_s < last_s - PROMPT_S
     # A pause is also ruled out if the member's first event is that it closed a link because the peer was silent. Only a
     # running process counts the ticks of that timeout.
-    return not own or own[0].at_s < max(first.at_s, last_s - PROMPT_S) or own[0].text("end") == "silent"
+    return own[0].at_s < max(first.at_s, last_s - PROMPT_S) or own[0].text("end") == "silent"
 
 
 def _keeps_stalling(logs: Logs, name: str, outage: Outage) -> bool:
