@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from itertools import permutations
+from math import inf
 from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
 from coord.node.identity.hello_check import clone_error
+from coord.observe.explain import coverage
 from coord.observe.explain.clocks import _likeliest, _offsets
 from coord.observe.explain.event import show_second, show_time
 from coord.reasons import ReasonCode
@@ -423,6 +425,14 @@ def test_a_log_that_ends_as_its_process_wakes_up_proves_no_cut() -> None:
     assert story.kinds == ["unknown"]
 
 
+@pytest.mark.parametrize(("end", "kind"), [("silent", "partition"), ("broken", "unknown")])
+def test_only_a_running_process_ends_its_log_with_a_silent_link(end: str, kind: str) -> None:
+    story = Story()
+    story.say(12, "n1", "peer.link.lost", "n2", direction="out", end="silent")
+    story.say(12.5, "n2", "peer.link.lost", "n1", direction="in", end=end)
+    assert story.kinds == [kind]
+
+
 @pytest.mark.parametrize("behind_s", [0, 100])
 @pytest.mark.parametrize(
     ("times_s", "kind"),
@@ -430,10 +440,11 @@ def test_a_log_that_ends_as_its_process_wakes_up_proves_no_cut() -> None:
         ([16], "unknown"),
         ([9, 16, 16.1], "unknown"),
         ([13, 16], "partition"),
+        ([9, 13, 16], "partition"),
         ([16, 16.1, 16.2, 16.3], "partition"),
     ],
 )
-def test_a_log_that_ends_with_a_client_after_a_silence_proves_no_cut(
+def test_a_log_that_ends_with_a_request_after_a_silence_proves_no_cut(
     times_s: list[float], kind: str, behind_s: float
 ) -> None:
     story = Story()
@@ -441,11 +452,22 @@ def test_a_log_that_ends_with_a_client_after_a_silence_proves_no_cut(
     story.link(0.2, "n2", "n1")
     story.say(12, "n1", "peer.link.lost", "n2", direction="out", end="silent")
     for at_s in times_s:
-        story.say(at_s, "n2", "client.connection.closed")
+        story.say(at_s, "n2", "http.request.served")
     story.lines = [one for one in story.lines if one["node"] == "n1"] + shifted(
         [one for one in story.lines if one["node"] == "n2"], -behind_s
     )
     assert story.kinds == [kind]
+
+
+def test_the_last_silence_is_kept_when_a_long_log_is_merged_in_parts(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(coverage, "STRETCHES_MAX", 3)
+    numbering = coverage.Numbering("n1")
+    times_s = [1.0, 2.0, 2.1, 9.0, 9.1, 9.2]
+    for seq in (3, 4, 5, 6, 1, 2):
+        numbering.add("c1", times_s[seq - 1], seq, True, 0)
+    covered = coverage.Coverage(numbering.runs(), {"n1": 1}, -inf)
+    assert covered.last_silence("n1", covered.whole_until("n1", 5)) == pytest.approx((1.1, 8))
+    assert covered.last_silence("n2", covered.whole_until("n2", 5)) == (-inf, -inf)
 
 
 def test_a_member_that_has_just_started_is_not_cut_off() -> None:
