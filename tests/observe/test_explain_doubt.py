@@ -425,11 +425,13 @@ def test_a_log_that_ends_as_its_process_wakes_up_proves_no_cut() -> None:
     assert story.kinds == ["unknown"]
 
 
-@pytest.mark.parametrize(("end", "kind"), [("silent", "partition"), ("broken", "unknown")])
-def test_only_a_running_process_ends_its_log_with_a_silent_link(end: str, kind: str) -> None:
+@pytest.mark.parametrize(
+    ("at_s", "end", "kind"), [(12, "silent", "partition"), (11.9, "broken", "partition"), (12.5, "broken", "unknown")]
+)
+def test_a_last_line_proves_a_cut_only_if_no_pause_explains_it(at_s: float, end: str, kind: str) -> None:
     story = Story()
     story.say(12, "n1", "peer.link.lost", "n2", direction="out", end="silent")
-    story.say(12.5, "n2", "peer.link.lost", "n1", direction="in", end=end)
+    story.say(at_s, "n2", "peer.link.lost", "n1", direction="in", end=end)
     assert story.kinds == [kind]
 
 
