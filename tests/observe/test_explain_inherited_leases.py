@@ -50,6 +50,18 @@ def test_an_outage_is_only_a_possible_cause_if_another_leader_has_served_since(n
     assert (f"{UNKNOWN}. n2 had a fault around that time." in summary) != is_blamed
 
 
+@pytest.mark.parametrize(("back_s", "names"), [(101, "n2"), (109, "n1 and n2")])
+def test_a_member_that_was_back_long_before_the_quorum_is_not_named(back_s, names):
+    story = Story()
+    for name in story.names:
+        story.say(100, name, "node.shutdown.started", reason="SIGTERM")
+        story.say(100, name, "node.shutdown.finished")
+    story.start(back_s, "n1", boot=2)
+    story.start(110, "n2", boot=2)
+    story.say(110.1, "n2", "raft.election.won", term=2)
+    assert f"{UNKNOWN}. {names} had a fault around that time." in why_lost(story, 112, 3)
+
+
 @pytest.mark.parametrize(("renewed_s", "is_blamed"), [(110.15, True), (110.4, False)])
 def test_an_outage_is_not_blamed_for_a_lease_that_may_have_been_granted_just_after_it(renewed_s, is_blamed):
     story = without_quorum()

@@ -64,12 +64,13 @@ def reason_of_expiry(logs: Logs, expiry: Event, report: Event | None, leaderless
         return Reason(Cause(why=Why.OUTAGE, detail=NO_QUORUM), lost_quorum)
     # A holder that reports `ended` has only found its lease gone, which does not say why.
     is_reported = said not in ("", "ended")
+    shown = [one for one in faults if _is_shown(logs, one, since_s, expiry.at_s) or one is outage]
     cause = Cause(
         why=Why.REPORT if is_reported else Why.UNKNOWN,
         detail=said if is_reported else "",
         refused_by=refusal.node if refusal else "",
         refusal=detail,
-        faulty=_members_of([one for one in faults if _is_shown(logs, one, since_s, expiry.at_s) or one is outage]),
+        faulty=_members_of(shown, faults),
         lacking=_lacking_lines(logs, faults, since_s, expiry),
     )
     return Reason(cause, change or outage, refusal)
@@ -83,15 +84,16 @@ def reason_of_report(logs: Logs, report: Event, leaderless: Spans) -> Reason:
     if lost_quorum := _lost_quorum_behind(logs, report, leaderless):
         return Reason(Cause(why=Why.OUTAGE, detail=NO_QUORUM), lost_quorum)
     since_s, lost_s = last_ttl(report)
-    outages = [one for one in _faults_in(logs, since_s, lost_s) if _is_outage(logs, one)]
+    faults = _faults_in(logs, since_s, lost_s)
+    outages = [one for one in faults if _is_outage(logs, one)]
     away = _intervals_of(logs, outages, leaderless) or _downtime_before_logs(logs, report)
     # As for an expired lease, the outage is blamed only if it lasted at least half of the TTL. A shorter one cannot
     # have cost the session by itself.
     if _held_for_s(away, since_s, lost_s) >= report.number("ttl_s") / 2 > 0:
         longest = max(outages, key=lambda one: _held_for_s(list(one.intervals), since_s, lost_s), default=None)
         return Reason(Cause(why=Why.OUTAGE), longest)
-    faults = [one for one in _faults_in(logs, since_s, lost_s) if _is_shown(logs, one, since_s, lost_s)]
-    return Reason(Cause(why=Why.REPORT, detail=said, faulty=_members_of(faults)), faults[-1] if faults else None)
+    shown = [one for one in faults if _is_shown(logs, one, since_s, lost_s)]
+    return Reason(Cause(why=Why.REPORT, detail=said, faulty=_members_of(shown, faults)), shown[-1] if shown else None)
 
 
 def _is_shown(logs: Logs, fault: Finding, since_s: float, until_s: float) -> bool:
@@ -131,9 +133,14 @@ def _is_outage(logs: Logs, fault: Finding) -> bool:
     return fault.kind == "quorum_lost" or fault.away >= logs.voters(fault.began_s)
 
 
-def _members_of(faults: list[Finding]) -> tuple[str, ...]:
-    """Return the members that had these faults. If the cause is unknown, the fault may have been the witness's own."""
-    return tuple(sorted({name for one in faults if one.kind != "unknown" for name in one.away}))
+def _members_of(shown: list[Finding], recent: list[Finding]) -> tuple[str, ...]:
+    """Return the members that had the `shown` faults, which are among the `recent` ones.
+
+    If the cause is unknown, the fault may have been the witness's own. And a quorum can stay lost long after some of
+    the missing members are back, so a member counts only if it has a recent fault of its own.
+    """
+    names = {name for one in shown if one.kind != "unknown" for name in one.away}
+    return tuple(sorted(names & {name for one in recent if one.kind != "quorum_lost" for name in one.away}))
 
 
 def _outage_before(
