@@ -408,6 +408,27 @@ def test_a_report_without_an_expiry_is_traced_to_a_lost_quorum_by_the_same_rule(
     assert ("The cluster had no quorum in that time" in summary) == is_blamed
 
 
+def test_the_restart_of_one_member_of_three_is_only_a_circumstance_of_a_report():
+    story = Story(3)
+    story.say(100, "n3", "node.shutdown.started", reason="SIGTERM")
+    story.say(100, "n3", "node.shutdown.finished")
+    story.start(110, "n3", boot=2)
+    story.say(116, "n1", "client.session.lost", **HOLDER | {"cause": "unanswered", "ago_ms": 10_000})
+    story.go_on(200)
+    (loss,) = [one for one in read(story.lines)[0] if one.kind == "lock_lost"]
+    assert "n3 had a fault around that time" in loss.summary
+    assert loss.node == "n3"
+
+
+def test_a_member_that_did_not_answer_for_an_unknown_reason_is_not_said_to_have_a_fault():
+    story = Story(3)
+    story.lose_log("n3")
+    story.names.remove("n3")
+    story.say(101, "n2", "peer.link.lost", "n3", direction="out", end="silent")
+    assert "had a fault" not in why_lost(story, 100, 2)
+    assert "n3 did not answer n2" in story.text
+
+
 @pytest.mark.parametrize("damage", ["", "a cut end", "a gap"])
 def test_a_fault_whose_witness_has_no_later_lines_may_have_been_over(damage):
     story = Story(3)
