@@ -12,7 +12,7 @@ from coord.client.core.calls import NEVER, Call, Connection, Subscription
 from coord.client.core.client_core import ClientCore
 from coord.client.core.watch_state import WatchState
 from coord.codec import encode
-from coord.errors import Behind, Compacted, SequenceClosed, SequenceReused
+from coord.errors import Behind, ClientExpired, Compacted, OutcomeUnknown, SequenceClosed, SequenceReused
 from coord.protocol.client_protocol import Frame
 from coord.protocol.cluster_ids import restored_id
 from coord.protocol.ops import Method, Notification, Op, ServerMessage
@@ -40,6 +40,11 @@ class Rig:
         code, arguments = request
         call = Call(self.core.next_id(), isinstance(code, Op), int(code), arguments, 1000, NEVER, object(), sends=sends)
         self.reply_to(call, revision, None, error)
+
+    def put(self):
+        call = Call(self.core.next_id(), True, int(Op.PUT), [b"k", b""], 1000, NEVER, object())
+        self.core.submit(call)
+        return call
 
     def reply_to(self, call, revision, result, error=None):
         self.connection.pending[call.id] = call
@@ -116,11 +121,64 @@ def test_a_write_leaves_an_id_that_another_client_has_too_unless_it_may_be_appli
     assert list(rig.core.sequencer.waiting) == ([] if doubt else [put])
 
 
+def restore(rig):
+    assert rig.core.follow(SimpleNamespace(cluster_id=restored_id(1, 1), choices=(), first_revision=0))
+
+
+def roll_back(rig):
+    rig.answer(GET, 66)
+
+
+def a_registered_client():
+    rig = Rig()
+    rig.core.cluster_id = 1
+    rig.core.sequencer.registered(7)
+    return rig
+
+
+@pytest.mark.parametrize("go_back", [restore, roll_back])
+@pytest.mark.parametrize("has_waited", [False, True])
+def test_a_write_that_the_old_cluster_never_got_is_sent_only_under_a_new_id(go_back, has_waited):
+    """Under an id that the cluster refuses, one slow or lost attempt would leave the write in doubt for no reason."""
+    rig = a_registered_client()
+    put = rig.put() if has_waited else None
+    go_back(rig)
+    put = put or rig.put()
+    (registration,) = rig.core.outbox
+    rig.core.take_frames(rig.connection)
+    assert (registration.code, put.sends) == (Op.REGISTER, 0)
+    rig.reply_to(registration, 66, 9)
+    rig.core.take_frames(rig.connection)
+    assert (put.sequence.client_id, put.number, put.sends) == (9, 1, 1)
+
+
+@pytest.mark.parametrize("go_back", [restore, roll_back])
+def test_a_write_that_the_old_cluster_may_have_applied_stays_in_doubt(go_back):
+    """S17."""
+    rig = a_registered_client()
+    put = rig.put()
+    rig.core.take_frames(rig.connection)
+    rig.core.lost(rig.connection, "reset", 0.0)
+    rig.connection = rig.connect()
+    go_back(rig)
+    assert put.sequence.client_id not in (0, 7), "the old id may now be another client's"
+    rig.reply_to(put, 66, None, ClientExpired("register again"))
+    assert isinstance(put.error, OutcomeUnknown)
+
+
+def test_a_write_that_was_given_up_during_the_outage_starts_no_registration():
+    rig = a_registered_client()
+    rig.core.abandon(rig.put())
+    restore(rig)
+    assert not rig.core.outbox
+    assert not rig.core.sequencer.has_id
+
+
 def test_a_restored_cluster_with_lower_revisions_is_not_taken_for_a_rollback_too():
     rig = Rig()
     rig.core.cluster_id = 1
     rig.core.watches.receive(rig.connection, [[Notification.PROGRESS, [], 274]], 0.0)
-    assert rig.core.follow(SimpleNamespace(cluster_id=restored_id(1, 1), choices=(), first_revision=0))
+    restore(rig)
     rig.connection = rig.connect()
     rig.answer(GET, 66)
     assert len(rig.losses) == 1

@@ -113,15 +113,21 @@ class Sequencer:
     @property
     def has_id(self) -> bool:
         """True if the client is registered with its current cluster, which happens at its first write."""
-        return self.sequence.client_id not in (0, _NO_CLIENT)
+        return bool(self.sequence.client_id)
 
     def forget_id(self) -> None:
-        """Invalidate the client id, so that the cluster refuses its writes and the client registers anew.
+        """Give up the client id, which a restored or rolled back cluster may have assigned to another client (S17).
 
-        S17: after a restore or a rollback, the cluster may have assigned the old id to another client.
+        Writes that were already sent are retried under an id that the cluster refuses. All other writes wait for a new
+        registration, because a slow or lost attempt under the refused id would leave them in doubt for no reason.
         """
-        if self.sequence.client_id:
-            self.sequence.client_id = _NO_CLIENT
+        if not self.has_id:
+            return
+        self.sequence.client_id = _NO_CLIENT
+        self.sequence = SequenceNumbers()
+        self.prune()
+        if self.waiting:
+            self._register(self.waiting[0])
 
     def prune(self) -> None:
         """Remove the writes that were cancelled or timed out while they waited for a sequence number."""
