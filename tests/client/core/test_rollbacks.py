@@ -166,6 +166,13 @@ def test_a_write_that_the_old_cluster_may_have_applied_stays_in_doubt(go_back):
     assert isinstance(put.error, OutcomeUnknown)
 
 
+def test_a_client_that_is_still_registering_does_not_register_twice():
+    rig = Rig()
+    rig.put()
+    roll_back(rig)
+    assert [call.code for call in rig.core.outbox] == [Op.REGISTER]
+
+
 def test_a_write_that_was_given_up_during_the_outage_starts_no_registration():
     rig = a_registered_client()
     rig.core.abandon(rig.put())
