@@ -5,7 +5,7 @@ import pytest
 from coord.observe.explain.event import HOST_ENDED, show_time
 from coord.reasons import ReasonCode
 
-from .test_explain_blackouts import restart, told
+from .test_explain_blackouts import alone, restart, told
 from .test_explain_doubt import UNHEARD, Story
 from .test_explain_evidence import read
 
@@ -60,6 +60,13 @@ def test_a_member_that_was_back_long_before_the_quorum_is_not_named(back_s, name
     story.start(110, "n2", boot=2)
     story.say(110.1, "n2", "raft.election.won", term=2)
     assert f"{UNKNOWN}. {names} had a fault around that time." in why_lost(story, 112, 3)
+
+
+def test_members_whose_death_nobody_has_seen_are_named_while_they_are_still_missing():
+    story = alone()
+    story.say(163, "n1", "client.session.lost", cause="unanswered", ago_ms=1500, **HOLDER)
+    ((_, summary),) = told(story, "lock_lost")
+    assert "n1, n2 and n3 had a fault around that time." in summary
 
 
 @pytest.mark.parametrize(("renewed_s", "is_blamed"), [(110.15, True), (110.4, False)])

@@ -70,7 +70,7 @@ def reason_of_expiry(logs: Logs, expiry: Event, report: Event | None, leaderless
         detail=said if is_reported else "",
         refused_by=refusal.node if refusal else "",
         refusal=detail,
-        faulty=_members_of(shown, faults),
+        faulty=_members_of(logs, shown, faults),
         lacking=_lacking_lines(logs, faults, since_s, expiry),
     )
     return Reason(cause, change or outage, refusal)
@@ -93,7 +93,8 @@ def reason_of_report(logs: Logs, report: Event, leaderless: Spans) -> Reason:
         longest = max(outages, key=lambda one: _held_for_s(list(one.intervals), since_s, lost_s), default=None)
         return Reason(Cause(why=Why.OUTAGE), longest)
     shown = [one for one in faults if _is_shown(logs, one, since_s, lost_s)]
-    return Reason(Cause(why=Why.REPORT, detail=said, faulty=_members_of(shown, faults)), shown[-1] if shown else None)
+    cause = Cause(why=Why.REPORT, detail=said, faulty=_members_of(logs, shown, faults))
+    return Reason(cause, shown[-1] if shown else None)
 
 
 def _is_shown(logs: Logs, fault: Finding, since_s: float, until_s: float) -> bool:
@@ -133,14 +134,22 @@ def _is_outage(logs: Logs, fault: Finding) -> bool:
     return fault.kind == "quorum_lost" or fault.away >= logs.voters(fault.began_s)
 
 
-def _members_of(shown: list[Finding], recent: list[Finding]) -> tuple[str, ...]:
+def _members_of(logs: Logs, shown: list[Finding], recent: list[Finding]) -> tuple[str, ...]:
     """Return the members that had the `shown` faults, which are among the `recent` ones.
 
     If the cause is unknown, the fault may have been the witness's own. And a quorum can stay lost long after some of
-    the missing members are back, so a member counts only if it has a recent fault of its own.
+    the missing members are back, so a member is left out if it had a fault of its own then, but has no recent one.
     """
-    names = {name for one in shown if one.kind != "unknown" for name in one.away}
-    return tuple(sorted(names & {name for one in recent if one.kind != "quorum_lost" for name in one.away}))
+    names: set[str] = set()
+    for fault in shown:
+        if fault.kind != "unknown":
+            back = _with_own_fault(_faults_in(logs, fault.began_s, fault.ended_s)) - _with_own_fault(recent)
+            names |= fault.away - back
+    return tuple(sorted(names))
+
+
+def _with_own_fault(faults: list[Finding]) -> set[str]:
+    return {name for one in faults if one.kind != "quorum_lost" for name in one.away}
 
 
 def _outage_before(
