@@ -155,6 +155,7 @@ def test_the_blocking_client_makes_no_change_twice(change: Callable[[BlockingCli
                 change(client)
             assert client.get("k") is None
         with a_blocking_client(*listeners, timeout=0.3) as client:
+            assert client.get("k", timeout=5) is None
             for node in nodes:
                 node.die = bool
                 node.is_silent = True

@@ -15,7 +15,7 @@ def test_a_barrier_blocks_waiting_threads() -> None:
     with served() as (_, listener), a_client(listener) as client, a_client(listener, seed=2) as other:
         barrier = client.barrier("maintenance")
         their = other.barrier("maintenance")
-        their.wait(0.1)
+        their.wait(5)
         assert barrier.hold(b"host 7")
         assert not their.hold()
         with pytest.raises(TimeoutError, match=r"not released within 0\.05 s"):

@@ -181,7 +181,7 @@ def test_connection_failed_names_each_endpoint_and_its_reason() -> None:
 
 def test_an_endpoint_of_another_cluster_is_not_used() -> None:
     with listening(FakeNode()) as (listener,), a_client(listener, timeout=0.3) as client:
-        client.put("k", b"v")
+        client.put("k", b"v", timeout=5)
         listener.node.cluster_id = 0xBAD
         listener.hang_up()
         with pytest.raises(ConnectionFailed, match="cluster ID mismatch"):
