@@ -66,6 +66,7 @@ def test_member_list_and_status_describe_the_cluster(ask: Ask) -> None:
     assert status[2] > 0
     assert status[10] == status[1], "etcdctl shows the version of the store"
     assert status[12] == [False, ""]
+    ask("KV/Put", b"hashed", b"")  # the hash of an empty store is 0
     assert ask("Maintenance/HashKV")[1]
     assert ask("Maintenance/Hash")[1] == ask("Maintenance/HashKV")[1]
 
