@@ -41,7 +41,7 @@ OPENING: Final = """# Python API
 *This page is made from the signatures and docstrings in `src/coord/` by `make docs`.*
 
 This page lists everything; [client.md](../client.md) explains the client by examples.
-[Every release 1.x keeps](../guarantees.md#what-1x-keeps) the names on this page. Import them from `coord`, unless their
+[Every release 1.x keeps](../guarantees.md#what-later-releases-keep) the names on this page. Import them from `coord`, unless their
 section names another module.
 
 `coord.connect` opens the async client, for Trio and asyncio; `coord.connect_sync` opens the blocking one. They share

@@ -14,6 +14,7 @@ from typing import Any, Final
 
 from attrs import define, field
 
+from coord import __version__
 from coord.codec import NULL, decode, encode
 from coord.errors import ApiError, OutcomeUnknown, no_leader
 from coord.mvcc.apply_result import ApplyResult
@@ -146,7 +147,7 @@ class Connection:
     def open(self) -> None:
         """Greet the client."""
         self.cluster.connections.append(self)
-        self.send(protocol.hello(CLUSTER, self.member_id, f"n{self.member_id}", "0.1.0", 1 << 20, OPS_MAX))
+        self.send(protocol.hello(CLUSTER, self.member_id, f"n{self.member_id}", __version__, 1 << 20, OPS_MAX))
 
     def close(self) -> None:
         """Forget the connection and its watches."""

@@ -200,13 +200,6 @@ MUTANTS: Final = (
         seeds_max=5,
     ),
     _mutant(
-        "adopt a released key at an older node",
-        "S26",
-        ("coord.client.recipes.locks.lock.before_0_3", "while may_be_released and ", "while False and "),
-        setting="a_late_release_frees_no_holder_at_older_nodes",
-        seeds_max=5,
-    ),
-    _mutant(
         "let a delete overtake a cancelled put",
         "S26",
         ("coord.client.core.exactly_once", "and _only_deletes(call)", "and False"),

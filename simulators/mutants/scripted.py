@@ -23,21 +23,6 @@ _WAITS: Final = "tests/node/locks/test_waits.py::"
 
 MUTANTS: Final = (
     _mutant(
-        "wait for a contender by its name",
-        "S25",
-        "tests/client/recipes/locks/lock/test_contender.py::test_a_contender_that_gives_up_is_skipped",
-        (
-            "coord.client.recipes.locks.lock.before_0_3",
-            "            yield self._change_to_await(ahead, revision + 1)\n",
-            "            yield self._change_to_await(ahead, revision + 1)\n            break\n",
-        ),
-        (
-            "coord.client.recipes.locks.lock.before_0_3",
-            "reply.answer.header.revision + 1)\n        return (",
-            "reply.answer.header.revision + 1)\n                return own.create_revision\n        return (",
-        ),
-    ),
-    _mutant(
         "know a waiter's key by its name",
         "S25",
         _WAITS + "test_a_key_that_was_created_again_or_lost_its_lease_owns_nothing",
@@ -78,12 +63,6 @@ MUTANTS: Final = (
         "S57",
         "tests/simulation/test_cluster_rollback.py::test_a_scenario",
         ("coord.client.recipes.views.cache.state", " or rollbacks != self._rollbacks", ""),
-    ),
-    _mutant(
-        "own by a recorded answer at an older node",
-        "S20",
-        "tests/client/recipes/locks/lock/test_contender.py::test_a_retried_write_proves_no_ownership",
-        ("coord.client.recipes.locks.lock.before_0_3", " and reply.was_sent_once", ""),
     ),
     _mutant(
         "count a loss that is held back on asyncio",

@@ -8,10 +8,9 @@ from functools import partial
 from typing import Final
 
 import trio
-from attrs import define, evolve, field
+from attrs import define, field
 
 from coord.client.client import Client
-from coord.client.core.calls import Connection
 from coord.client.recipes.session.aio import Session
 from coord.errors import CoordError, LockLost, LockTimeout
 from coord.testing.cluster import Cluster
@@ -20,13 +19,6 @@ from simulators.nodes.scenarios import Scenario, others
 LOCK: Final = "lock"
 WAITER: Final = "waiter"
 TTL_S: Final = 60
-
-
-def pretend_older(*connections: Connection) -> None:
-    """Let a client believe that these nodes cannot wait for a lock, as those of 0.2."""
-    for connection in connections:
-        assert connection.hello is not None
-        connection.hello = evolve(connection.hello, has_lock_wait=False)
 
 
 @define
@@ -66,7 +58,7 @@ async def contending(cluster: Cluster, name: str, *endpoints: str) -> AsyncItera
         nursery.cancel_scope.cancel()
 
 
-async def a_late_release_frees_no_holder(cluster: Cluster, *, is_older: bool = False) -> None:
+async def a_late_release_frees_no_holder(cluster: Cluster) -> None:
     """S26: the delete of a release that did not wait arrives after the session has the lock again."""
     async with (
         cluster.client(WAITER) as client,
@@ -85,7 +77,6 @@ async def a_late_release_frees_no_holder(cluster: Cluster, *, is_older: bool = F
         slow.is_silent = True
         client._driver.dispatch()
         assert core.active is not slow, "the next put takes another way, and overtakes the delete"
-        pretend_older(*core.connections if is_older else ())
         async with lock as second:
             assert second.fence > first.fence, "it has adopted the released key"
             await cluster.advance(3.0)
@@ -219,7 +210,6 @@ async def a_release_comes_in_a_snapshot(cluster: Cluster) -> None:
 
 SCENARIOS: Final[dict[str, Scenario]] = {
     "a_late_release_frees_no_holder": a_late_release_frees_no_holder,
-    "a_late_release_frees_no_holder_at_older_nodes": partial(a_late_release_frees_no_holder, is_older=True),
     "a_repeated_release_frees_no_holder": a_repeated_release_frees_no_holder,
     "a_release_outlasts_an_outage": a_release_outlasts_an_outage,
     "a_cancelled_put_arrives_late": a_cancelled_put_arrives_late,

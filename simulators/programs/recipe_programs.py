@@ -20,7 +20,6 @@ from coord.errors import CoordError, LockTimeout, OutcomeUnknown, OwnershipLost,
 from coord.testing.cluster import Cluster
 from coord.types import LeaseId
 from simulators.programs.beliefs import Belief, Observer
-from simulators.programs.lock_scenarios import pretend_older
 
 TTL_S: Final = 5
 EFFECT: Final = "effect/"
@@ -95,10 +94,6 @@ class ProgramRun:
         wait = self.randomness.choice((None, 0.0, 0.5, 3.0, 20.0))
         limit_s = self.randomness.choice((0.004, 0.05, 1.0)) if self.randomness.random() < 0.2 else 60.0
         in_background = self.randomness.random() < 0.4
-        if self.randomness.random() < 0.03:
-            # Until it connects again, it contends like a client of 0.2, or meets both kinds of nodes.
-            pretend_older(*client._core.connections[: self.randomness.choice((1, 2))])
-        self.observer.happened["tries without a wait on the node"] += not client._core.has_lock_wait
         with trio.move_on_after(limit_s):
             try:
                 async with lock_context(session, kind, name, wait, self.run, in_background) as owned:

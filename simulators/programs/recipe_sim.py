@@ -69,7 +69,6 @@ MUST_HAPPEN: Final = (
     "locks of a client",
     "transfers",
     "resigned",
-    "tries without a wait on the node",
     "waits that timed out",
     "ownerships lost",
     "sessions lost",

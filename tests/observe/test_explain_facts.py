@@ -189,7 +189,7 @@ def test_was_renewed_is_given_only_if_a_line_has_it(value):
 
 def test_the_released_fields_stay_and_no_other_is_exported(monkeypatch):
     released = """
-    losses cause omitted other_expiries may_have_more_expiries older_summary label why detail outage_s is_upper_bound
+    losses cause omitted other_expiries may_have_more_expiries label why detail outage_s is_upper_bound
     refused_by refusal faulty lacking has_no_line how at_s author operation revision lease broken keys prefix key
     other_keys has_more_keys last_revision is_doubtful is_lost holder grantee role locks awaited elections services
     emptied has_more_locks clients leases holders waited_until_revision is_wait_certain is_other_client is_swept

@@ -7,14 +7,12 @@ from typing import Any
 import pytest
 import trio
 
-from coord.client.recipes.locks.lock.steps import lock_of
-from coord.client.recipes.runner.aio import run
 from coord.errors import InvalidArgument, PermissionDenied
 from coord.limits import CLIENT_WINDOW
 from coord.protocol.ops import Method
 from coord.testing import Cluster
 from simulators.nodes.scenarios import play
-from simulators.programs.lock_scenarios import LOCK, OPTIONS, SCENARIOS, TTL_S, WAITER, contending, pretend_older
+from simulators.programs.lock_scenarios import LOCK, OPTIONS, SCENARIOS, TTL_S, WAITER, contending
 
 pytestmark = pytest.mark.slow
 
@@ -52,7 +50,6 @@ def test_a_client_that_watches_moves_up_behind_one_that_waits_on_the_node() -> N
 
         async def hold(number: int) -> None:
             async with cluster.client(f"c{number}") as client, client.session(TTL_S) as session:
-                pretend_older(*client._core.connections if number == 3 else ())
                 with scopes[number]:
                     async with session.semaphore(LOCK, 2):
                         owners.append(number)
@@ -67,19 +64,6 @@ def test_a_client_that_watches_moves_up_behind_one_that_waits_on_the_node() -> N
                 assert owners == [0, 1, 2, 3][: number + 2]
                 scope.cancel()
                 await cluster.advance(0.2)
-
-    play(scenario, size=1)
-
-
-def test_a_put_that_reaches_an_older_node_goes_on_in_the_old_way() -> None:
-    async def scenario(cluster: Cluster) -> None:
-        async with contending(cluster, "first") as first, cluster.client() as client, client.session(TTL_S) as session:
-            pretend_older(*client._core.connections)
-            assert not await run(
-                client._driver, lock_of(session.lease_deadline, LOCK).enter(tries_once=True, on_node=True)
-            )
-            first.scope.cancel()
-            assert await run(client._driver, lock_of(session.lease_deadline, LOCK).enter(on_node=True))
 
     play(scenario, size=1)
 

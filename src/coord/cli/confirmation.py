@@ -23,20 +23,18 @@ def check_can_confirm(line: Parsed) -> None:
         )
 
 
-def confirm(line: Parsed, question: str, *, details: Iterable[str] = (), takes_pipe: bool = False) -> None:
+def confirm(line: Parsed, question: str, *, details: Iterable[str] = ()) -> None:
     """Return if the command has `--yes`, or if the user answers yes. Raise `CommandError` otherwise.
 
-    The lines in `details` are printed only if the question is actually asked. The answer is read from a pipe or a file
-    only if `takes_pipe` is set, because redirected input is usually meant for something else, such as a `while read`
-    loop in the calling script.
+    The lines in `details` are printed only if the question is actually asked. The answer is never read from a pipe or a
+    file, because redirected input is usually meant for something else, such as a `while read` loop in the calling script.
     """
     if line.on("yes"):
         return
-    if not takes_pipe:
-        check_can_confirm(line)
+    check_can_confirm(line)
     sys.stdout.flush()
     for text in details:
         show_message(text)
-    print(f"{question} [y/N]", end=" " if sys.stdin.isatty() else "\n", file=sys.stderr, flush=True)
+    print(f"{question} [y/N]", end=" ", file=sys.stderr, flush=True)
     if read_line().strip().lower() not in (b"y", b"yes"):
         raise CommandError(_NOT_CONFIRMED, hint="to confirm, answer y or add --yes")

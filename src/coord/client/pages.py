@@ -13,7 +13,7 @@ from collections.abc import Awaitable, Callable, Generator, Iterator
 from functools import partial
 from typing import Any, Final, Self, TypeVar
 
-from attrs import define, evolve, field
+from attrs import define, field
 
 from coord.client.program.misuse import true_with_warning
 from coord.client.requests import RangeOptions
@@ -32,7 +32,7 @@ FetchAsync = Callable[[bytes, RangeOptions], Awaitable[RangeResponse]]
 PAGE_BYTES: Final = RANGE_PAGE_BYTES
 """The approximate size of a page, at which a node cuts it off.
 
-Older nodes do not, so the client also chooses each page's key limit to come close to this size."""
+The client also chooses each page's key limit to come close to this size, so that the node selects few keys in vain."""
 PAGE_KEYS_FIRST: Final = 250
 """The most keys in the first page, when their sizes are still unknown."""
 PAGE_KEYS_MAX: Final = 20_000
@@ -65,8 +65,6 @@ class Cursor:
 
     Only CLI commands set this, because the retries would exceed the timeout that a program has chosen."""
     _keys: int = field(init=False)
-    _count: int | None = field(init=False, default=None)
-    """How many keys remain in the range from `start` on, or None if earlier pages do not show that."""
 
     def __attrs_post_init__(self) -> None:
         self.page = self.page if self.page > 0 else PAGE_KEYS_MAX
@@ -109,9 +107,6 @@ class Cursor:
             **self.options,
             "revision": max(self.options.get("revision", 0), 0) or response.header.revision,
         }
-        if response.count < 0:
-            count = self._count or (yield self.start, {**pinned, "count_only": True}).count
-            response = evolve(response, count=count)
         self.options = pinned
         self.is_last = not response.more or len(response.kvs) == self.left
         if not self.is_last:
@@ -122,7 +117,6 @@ class Cursor:
         kvs = response.kvs
         self.left -= len(kvs) if self.left else 0
         self.start = kvs[-1].key + b"\0"
-        self._count = None if _has_filter(self.options) else response.count - len(kvs)
         size = sum([_PAIR_BYTES + len(kv.key) + len(kv.value) for kv in kvs])
         self._keys = min(max(PAGE_BYTES * len(kvs) // size, 1), self.page)
 

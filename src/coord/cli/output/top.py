@@ -72,7 +72,7 @@ def layout(view: View, columns: int, rows: int | None = None) -> list[Line]:
         _section("Locks with waiters", view.locks, _locks, columns),
         _section("Latest incidents", view.incidents, _incidents, columns),
     ]
-    # Omit this section unless there are user limits: most clusters have none, and older nodes do not support them.
+    # Omit this section unless there are user limits, since most clusters have none.
     if view.limits.answer and view.limits.answer.limits:
         lists.insert(1, _section("Users closest to their limits", view.limits, _limits, columns))
     # Shorten the longest section until the screen fits. Each section keeps at least four lines: its blank separator,

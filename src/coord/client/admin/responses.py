@@ -63,11 +63,9 @@ class LeaseLeasesResponse:
 
 @frozen
 class StatusResponse:
-    """The state of one member; sizes are in bytes.
+    """The state of one member; sizes are in bytes."""
 
-    The first release does not send the fields from `cluster_version` on.
-    """
-
+    # `coord upgrade status` also reads nodes of older releases, which do not send the fields that have a default.
     header: Header
     version: str
     db_size: int

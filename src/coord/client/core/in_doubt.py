@@ -1,7 +1,7 @@
 """Errors for a write whose retry was refused, while its earlier attempt may have been applied (S19).
 
-Each is an `OutcomeUnknown`. The specific ones also inherit from the refusal's own class, because programs written for
-0.7 catch that class. They are defined statically, because another process could not unpickle a class that was created
+Each is an `OutcomeUnknown`. The specific ones also inherit from the refusal's own class, so that a handler for
+that class catches them. They are defined statically, because another process could not unpickle a class that was created
 at run time.
 """
 

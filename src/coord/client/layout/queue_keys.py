@@ -1,11 +1,10 @@
 """The layout of a queue's keys. Pure.
 
 An item is a key `name/ID` without a lease, where `ID` has 16 hex digits. Items are ordered by their create revisions. A
-worker that claims an item moves it below `name/held/`, where the `get` of release 0.3 does not take it.
+worker that claims an item moves it below `name/held/`.
 
-Older releases look for items only in these two places. A delayed item therefore stays among the waiting ones, under an
-id that begins with `ffff` and encodes when it is due. Older releases take such an item early, whereas this release
-skips all of them at no cost.
+A delayed item stays among the waiting ones, under an id that begins with `ffff` and encodes when it is due. A worker
+can therefore skip all delayed items at no cost.
 """
 
 from __future__ import annotations
@@ -48,7 +47,8 @@ _BEYOND_ID: Final = re.compile(rb"[0-9a-f]{0,15}[^0-9a-f]|.{17}", re.DOTALL)
 """Matches the shortest prefix of a key's name which proves that the name is not an item id (16 hex digits)."""
 _INTERVALS_MAX: Final = 16
 _TIMED: Final = b"c0d"
-"""The suffix that marks an item id as starting with the time of its put. Older releases use fully random ids."""
+"""The suffix that marks an item id as starting with the time of its put. Items that older releases have stored
+have fully random ids."""
 _TICKS_PER_S: Final = 2**16
 
 
@@ -73,15 +73,12 @@ class Record:
     version: int = 0
     """The version of the item's key at the time when a worker last took the item and wrote this retry record.
 
-    A worker of release 0.4 rewrites the item's key but not the record, so each later version counts as one more
-    attempt."""
+    Release 0.4 rewrote the item's key but not the record, so each later version counts as one more attempt."""
     delay_s: float = 0.0
     stops: int = 0
     """How many times in a row a worker has handed the item back unfinished, without reporting a failure."""
     overruns: int = 0
-    """How many times a worker that was shutting down did not finish this item within its grace period.
-
-    Release 0.5 does not know this field, and drops it when it rewrites the item's retry state."""
+    """How many times a worker that was shutting down did not finish this item within its grace period."""
 
     def encode(self) -> bytes:
         """Return the record as JSON."""
@@ -149,7 +146,7 @@ def is_unused(prefix: bytes, item_id: bytes, but: bytes = b"") -> list[Compare]:
     """Return the compares that check that no item of the queue has this id, ignoring the key `but`.
 
     An item's key depends on whether it is waiting, held by a worker, or set aside after failing. All three keys are
-    checked, because a worker of release 0.4 moves an item without checking what it overwrites.
+    checked, so that no later move of the item overwrites another.
     """
     keys = (prefix + place + item_id for place in (b"", HELD_ITEM, SET_ASIDE))
     return [create_revision(key) == 0 for key in keys if key != but]

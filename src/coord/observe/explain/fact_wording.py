@@ -62,8 +62,6 @@ def summary_of(facts: Facts) -> str:
         sentences += _totals(facts)
     if is_long:
         sentences.append(f"The previous values can be read at the revision before each write, {_UNLESS_COMPACTED}.")
-    if facts.older_summary:
-        sentences.append(f'A node of an older release says: "{facts.older_summary}"')
     sentences += _emptied(facts.losses)
     if facts.cause is not None:
         sentences += _causes(facts.cause, facts.losses[0])

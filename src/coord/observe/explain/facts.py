@@ -18,7 +18,7 @@ from coord.types import host_of, program_of
 NO_QUORUM: Final = "no_quorum"
 PUBLIC_FIELDS: Final = frozenset({
     # Facts
-    "losses", "cause", "omitted", "other_expiries", "may_have_more_expiries", "older_summary", "label",
+    "losses", "cause", "omitted", "other_expiries", "may_have_more_expiries", "label",
     # Cause
     "why", "detail", "outage_s", "is_upper_bound", "refused_by", "refusal", "faulty", "lacking", "has_no_line",
     # Loss
@@ -193,8 +193,6 @@ class Facts:
     other_expiries: int = 0
     """The number of other leases with a lock or an instance that expired within five seconds."""
     may_have_more_expiries: bool = False
-    older_summary: str = ""
-    """What a node that is too old to send facts has said about these losses."""
     label: str = ""
     """The text before the summary, which names the cluster if a report covers several."""
 

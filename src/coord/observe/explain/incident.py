@@ -21,7 +21,7 @@ class Incident:
     id, or empty if no line gives it. `intervals` are the (start, end) periods in which the fault is known to have been
     present. A recurring fault has several, and may also have recurred between them.
 
-    An incident about locks, services or keys has `facts`, from which its summary is made, unless an older node sent it.
+    An incident about locks, services or keys has `facts`, from which its summary is made.
     """
 
     kind: str

@@ -34,9 +34,8 @@ _LEASE_DIGITS_MIN: Final = 12
 the client's namespace in front."""
 _UNKNOWN: Final = {
     "lock": (
-        "Nothing is logged when a holder releases its lock or closes its session. etcd clients, and coord clients "
-        "before 0.8, do not report why they gave up a session, and etcd clients with the same user and host cannot be "
-        "told apart."
+        "Nothing is logged when a holder releases its lock or closes its session. etcd clients do not report why "
+        "they gave up a session, and etcd clients with the same user and host cannot be told apart."
     ),
     "service": (
         "Nothing is logged when a program removes its own instance, for example after a failed health check. "

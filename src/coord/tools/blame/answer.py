@@ -90,8 +90,7 @@ def answer(words: Wording, logs: Logged, cluster: str) -> Answer:
         matches = [(one, loss) for one in logged for loss in _losses(one) if _belongs_to(loss, stored)]
         told.update(loss for _, loss in matches)
         end = evolve(stored, holdings=[_corrected(words, one, matches) for one in stored.holdings])
-        older = next((one for one in logged if one.facts is None and _tells(one, end)), None)
-        _add(entries, words, end, [loss for _, loss in matches], matches[0][0] if matches else older)
+        _add(entries, words, end, [loss for _, loss in matches], matches[0][0] if matches else None)
         if end.main.pair.lease and end.time_ms and not end.main.is_waiter:
             near |= _coincidences(found, end, [loss.ttl_s for _, loss in matches if loss.ttl_s], logs.faults)
     _count_omitted(entries, words)
@@ -148,18 +147,8 @@ def _belongs_to(loss: Loss, end: End) -> bool:
     return end.may_end_lease and loss.lease == f"{end.main.pair.lease:x}" and is_near
 
 
-def _tells(logged: Incident, end: End) -> bool:
-    """Return whether an incident that an older node has sent, without facts, is about the write `end`."""
-    lease = f"{end.main.pair.lease:x}" if end.may_end_lease else None
-    return (
-        logged.kind in KINDS
-        and end.main.is_loss
-        and any(line.get("revision") == end.revision or line.get("lease", "") == lease for line in logged.evidence)
-    )
-
-
 def _is_shown_as_it_is(logged: Incident, found: Found) -> bool:
-    """Return whether to show an incident without facts: a fault, an action, or the summary of an older node."""
+    """Return whether to show an incident without facts: a fault or an action."""
     return all(_still_counts(logged.kind, line.get("revision", 0), found) for line in logged.evidence)
 
 
@@ -212,8 +201,7 @@ def _is_release(loss: Loss, found: Found) -> bool:
     if (verdict := next(verdicts, Verdict.UNKNOWN)) in (Verdict.OTHER, Verdict.EXPIRED):
         return False
     if _is_alike(loss.author or Actor(), loss.holder or Actor()):
-        # A node before 0.10 does not say whether it has compared the ids. But outside a transaction, it logs the write
-        # of a client that looks like the holder only if it has.
+        # Outside a transaction, a node logs the write of a client that looks like the holder only if their ids differ.
         return loss.operation == "txn" and not loss.is_other_client
     return verdict is not Verdict.UNKNOWN
 
@@ -394,10 +382,6 @@ def _incident(entry: _Entry, cluster: str) -> Incident:
         facts = evolve(logged.facts, losses=losses)
         advice = logged.advice if facts.cause else advice
         times = _times(logged, facts)
-    elif logged is not None and logged.facts is None:
-        facts = evolve(facts, older_summary=logged.summary)
-        advice = logged.advice
-        times = logged.began_s, logged.ended_s
     elif losses[0].is_lost and losses[0].how == How.EXPIRY:
         facts = evolve(facts, cause=Cause(has_no_line=True))
         advice = advice_of(facts)

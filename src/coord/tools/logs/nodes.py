@@ -18,12 +18,11 @@ from coord.client.admin.incidents import IncidentsResponse
 from coord.client.admin.overview import OverviewResponse
 from coord.client.client import Client
 from coord.client.connection.endpoints import parse_endpoint, parse_endpoints
-from coord.errors import ApiError, ClientError, FailedPrecondition, Unimplemented
+from coord.errors import ApiError, ClientError, FailedPrecondition
 from coord.observe.explain.event import parse_time, show_second, show_time
 from coord.observe.explain.facts import Facts
 from coord.observe.explain.incident import Incident
 from coord.observe.explain.present import Present, problem_of
-from coord.observe.explain.rules.actions import KEYS_DELETED
 from coord.protocol.entries import Member
 from coord.tools.errors import CommandError, describe_error
 from coord.tools.mixed_clusters import why_mixed
@@ -238,11 +237,8 @@ def incidents_of(answer: IncidentsResponse) -> list[Incident]:
         )
         cluster = f"{answer.header.cluster_id:x}"
         facts = Facts.imported(one.facts) if one.facts else None
-        # For deleted keys, a node before 0.10 advises a revert, which can bring back what was deleted on purpose.
-        advice = "" if facts is None and any(line.event == KEYS_DELETED for line in one.evidence) else one.advice
         node = one.node or None
-        incident = Incident(one.kind, node, *times, one.summary, advice, evidence, cluster, (times,))
-        # The summary is worded again, because a node of 0.10 claims more than its facts show.
+        incident = Incident(one.kind, node, *times, one.summary, one.advice, evidence, cluster, (times,))
         incidents.append(incident.with_facts(facts) if facts else incident)
     return incidents
 
@@ -284,4 +280,4 @@ async def ask_nodes(
     text, hint = describe_error(error)
     if isinstance(error, ClientError) and len(errors) > 1:
         text = "no node responded: " + "; ".join(describe_error(error)[0] for error in errors)
-    raise CommandError(text, hint=_READ_LOGS if isinstance(error, Unimplemented | ClientError) else hint)
+    raise CommandError(text, hint=_READ_LOGS if isinstance(error, ClientError) else hint)

@@ -38,8 +38,7 @@ class Contact:
     ca: str
     ahead_s: float
     timers_ms: Mapping[str, int]
-    """The member's Raft timing settings that the operator has set explicitly, by name. Empty for releases before
-    0.6."""
+    """The member's Raft timing settings that the operator has set explicitly, by name."""
 
     def context(self) -> ssl.SSLContext:
         """Return a TLS context that verifies the server against the cluster's CA.

@@ -37,7 +37,7 @@ class KeyStatus:
 def key_status(client: BlockingClient) -> KeyStatus | None:
     """Return the key status from the connected member, or None if that member has no host key.
 
-    That is the case if it runs an older release, or was configured with an externally issued certificate.
+    That is the case if it was configured with an externally issued certificate.
     """
     try:
         request = Request(False, Method.KEY_STATUS, [], lambda _, wire: from_items(KeyStatus, *wire))

@@ -53,9 +53,7 @@ class Progress:
 
     def save(self, path: Path) -> None:
         """Write the progress to `path` atomically, as JSON."""
-        # Omit `lost` when it is empty, because release 0.4 rejects fields that it does not know.
-        fields = asdict(self, filter=lambda one, value: one.name != "lost" or bool(value))
-        write_atomically(path, json.dumps(fields, indent=2) + "\n", 0o600)
+        write_atomically(path, json.dumps(asdict(self), indent=2) + "\n", 0o600)
 
 
 def read_progress(path: Path) -> Progress | None:

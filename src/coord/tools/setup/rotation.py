@@ -106,7 +106,7 @@ def _status(client: BlockingClient) -> CaStatus:
 
     with suppress(Unimplemented):
         return for_commands.send(client, Request(False, Method.CA_STATUS, [], read))
-    text = "this command works only on clusters created by 'coord init', with coord 0.5 or later on all members"
+    text = "this command works only on clusters created by 'coord init'"
     raise CommandError(
         text,
         hint="in other clusters, put both the old and the new CA into the CA files, and then renew the certificates",

@@ -286,10 +286,7 @@ class WebSocketLink(SocketStream):
     # ---- round trips
 
     def measure_round_trips(self, observe: Callable[[float], None]) -> None:
-        """Ping the other side every few seconds, and pass each round-trip time, in seconds, to `observe`.
-
-        Every WebSocket implementation answers pings, so this also works with peers that run older releases.
-        """
+        """Ping the other side every few seconds, and pass each round-trip time, in seconds, to `observe`."""
         self._observe_round_trip = observe
         self._send_timed_ping()
 
@@ -339,7 +336,7 @@ class WebSocketLink(SocketStream):
     def pong(self) -> None:
         """Send an unsolicited pong, to show that this side is alive.
 
-        RFC 6455 §5.5.3 allows unsolicited pongs, so browsers and older releases accept them.
+        RFC 6455 §5.5.3 allows unsolicited pongs, so browsers accept them.
         """
         if self.closed is None:
             self._protocol.send_pong(b"")

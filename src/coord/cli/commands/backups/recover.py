@@ -103,7 +103,7 @@ def _is_on_host(line: Parsed) -> bool:
         if named:
             raise bad_arguments(f"--dir and --{named[0]} cannot be used together", "remove one of the two flags")
         return True
-    # For compatibility, without flags the command uses the data directory that `coord serve` would use. It targets the
+    # Without flags, the command uses the data directory that `coord serve` would use. It targets the
     # node from `coord init` only if no flag, variable or default directory points elsewhere.
     is_default = not named and not any(map(os.environ.get, _VARIABLES)) and not Path(ServeConfig().data_dir).exists()
     return is_default and layout_of(line).progress.exists()

@@ -109,7 +109,7 @@ def _break(client: BlockingClient, name: bytes, line: Parsed, settings: Settings
         *(f"  {one}" for one in others),
     ]
     _show_plan(plan, is_for_program=settings.is_json)
-    confirm(line, "End the session?", takes_pipe=True)  # earlier releases accepted a piped answer
+    confirm(line, "End the session?")
     try:
         client.break_lock(holder)
     except FenceLost:

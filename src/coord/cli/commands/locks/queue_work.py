@@ -8,7 +8,6 @@ from collections.abc import Sequence
 from typing import Final
 
 from coord.cli.command import Command
-from coord.cli.commands.locks.queues import put_back
 from coord.cli.flags import Flag, Parsed, duration_value, int_value, list_value, refuse_extra_arguments
 from coord.cli.global_flags import Settings
 from coord.cli.item_command import ItemCommand
@@ -17,7 +16,6 @@ from coord.cli.signals import TTL, ttl_of
 from coord.cli.stdin import read_value
 from coord.cli.stdio import show
 from coord.cli.waiting import Warnings
-from coord.client.layout.queue_keys import is_id
 from coord.client.recipes.workers.queue.claim import ATTEMPTS, RETRY_DELAYS_S
 from coord.client.recipes.workers.supervisor.slots import GRACE_S
 from coord.client.recipes.workers.supervisor.sync import ThreadsStuck
@@ -39,9 +37,6 @@ def _name_in(words: Sequence[str], hint: str) -> bytes:
 
 def _put(line: Parsed, settings: Settings) -> None:
     name = _name_in(line.words, "echo item | coord queue put <queue>")
-    if line.on("all") or (line.words[1:] and all(is_id(os.fsencode(word)) for word in line.words[1:])):
-        _put_back_as_in_0_5(line, settings)
-        return
     refuse_extra_arguments(line, 2, "put quotes around an item that contains spaces")
     printer = settings.printer("report")
     if len(line.words) == 2:
@@ -51,21 +46,6 @@ def _put(line: Parsed, settings: Settings) -> None:
     with settings.client(exactly_once=True) as client:
         client.queue(name).put(value, delay=line.seconds("delay"))
     show(printer.report(Report("items", (), (), {"put": 1}, ["OK"])))
-
-
-def _put_back_as_in_0_5(line: Parsed, settings: Settings) -> None:
-    """Run `queue put` as `queue put-back`. In 0.5, `put` was an abbreviation of that, and scripts may rely on it."""
-    try:
-        if "delay" in line.given:
-            raise bad_arguments("--delay cannot be used with put-back")
-        put_back(line, settings)
-    except CommandError as failure:
-        if not line.on("all") and failure.__cause__ is None:
-            failure.hint = (
-                "if the arguments look like item ids (16 hexadecimal digits), 'put' means 'put-back': to add a new "
-                "item of that form, pass it on standard input"
-            )
-        raise
 
 
 def _work(line: Parsed, settings: Settings) -> None:
@@ -108,19 +88,13 @@ put = Command(
     "put",
     _put,
     usage=_PUT_USAGE,
-    text="""
-    Put an item at the end of a queue.
-
-    With --all, or with item ids (16 hexadecimal digits) as arguments, 'put' is short for 'put-back'. If a new item may
-    look like such an id, pass it on standard input.
-    """,
+    text="Put an item at the end of a queue.",
     examples="""
     coord queue put images < 7.png
     coord queue put mail 'remind ann' --delay 1h
     """,
     flags=(
         Flag("delay", "Make the item available to workers only after this delay.", 0.0, duration_value, "DURATION"),
-        Flag("all", "Requeue all items that were set aside, like 'coord queue put-back --all'."),
     ),
 )
 

@@ -138,7 +138,7 @@ def _stale_files(status: CaStatus) -> Iterator[str]:
     for one in status.members:
         if one.hint:
             yield (
-                f"{one.name} has outdated CA files, which only other programs and coord 0.4 read. To update them, run "
+                f"{one.name} has outdated CA files, which only other programs read. To update them, run "
                 f"on its host: {one.hint}"
             )
 

@@ -24,9 +24,7 @@ if TYPE_CHECKING:
     from coord.protocol.entries import Member
     from coord.tools.setup.keys import KeyStatus
 
-_NOT_FROM_INIT: Final = (
-    "this command works only on clusters created by 'coord init', with coord 0.5 or later on all members"
-)
+_NOT_FROM_INIT: Final = "this command works only on clusters created by 'coord init'"
 
 
 def _read(line: Parsed) -> tuple[str, bytes]:

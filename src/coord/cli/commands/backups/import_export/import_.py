@@ -93,8 +93,7 @@ def _import(line: Parsed, settings: Settings) -> None:
     if result.is_unguarded:
         show_message(
             "Warning: if a program acquired a lock during this import, and the file contains that lock's key, the "
-            "lock may now have two holders. The cluster prevents this once it runs coord 0.6 or later and 'coord "
-            "upgrade finish' has been run."
+            "lock may now have two holders. The cluster prevents this once 'coord upgrade finish' has been run."
         )
     summary = {
         "changes": result.changes,

@@ -21,7 +21,7 @@ from coord.protocol.locks import SIDES, name_of, prefix_of
 class TakenByCaller(LockTaken, ValueError):
     """A wait timed out on a lock that the calling thread itself took with `acquire()`.
 
-    This is also a `ValueError`, because programs that were written for 0.6 expect one in this case.
+    This is also a `ValueError`, because the wait could never have succeeded.
     """
 
 

@@ -1,6 +1,6 @@
 """The exceptions that a lock raises in an outage. Each is both a `LockUnreachable` and the underlying error.
 
-Programs that were written for 0.6 or earlier catch the underlying class, such as `ConnectionFailed`. The classes are
+A handler for the underlying class, such as `ConnectionFailed`, therefore also covers locks. The classes are
 written out and not generated at run time, so that another process can unpickle them.
 """
 

@@ -25,8 +25,7 @@ from coord.client.recipes.workers.once.zones import Zone, stored_zone
 from coord.types import KeyValue
 
 KEY: Final = b"schedules"
-"""The key, under the job's prefix, that lists its schedules. It is separate from the key `schedule`, because callers of
-0.5 overwrite that key's whole value."""
+"""The key, under the job's prefix, that lists its schedules. The key `schedule` has only the one of the last run."""
 ON_TIME_S: Final = 60
 """A call counts as triggered by a firing of the schedule only if it comes within this many seconds, which is cron's
 resolution."""

@@ -126,7 +126,7 @@ def _zone(name: str, rule: str, info: tzinfo) -> Zone:
 class _LocalZone(tzinfo):
     """The host's local time zone, computed by the C library and not by `zoneinfo`.
 
-    0.5 uses the C library too, so callers of both releases on one host agree on every period.
+    The periods then agree with the local time that cron and other programs on this host see.
     """
 
     def utcoffset(self, local: datetime | None) -> timedelta | None:

@@ -74,7 +74,7 @@ def names_to_take(worker: int, share: Share, owners: Mapping[bytes, int]) -> lis
 def _divide(names: int, totals: Mapping[int, int]) -> dict[int, int]:
     """Hand out `names` partitions one by one to the worker with the lowest total, and return each worker's count.
 
-    Ties go to the oldest worker, as in 0.4, so that a new worker never increases the share of an existing one.
+    Ties go to the oldest worker, so that a new worker never increases the share of an existing one.
     """
     counts = dict.fromkeys(totals, 0)
     fewest = [(total, rank, worker) for rank, (worker, total) in enumerate(totals.items())]
