@@ -22,7 +22,7 @@ import json
 import random
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
-from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, nullcontext
+from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial
 from itertools import count
 from typing import Any
@@ -170,18 +170,12 @@ async def lock_in_background(options: argparse.Namespace) -> Cycles:
 
 async def lock_alone(client: coord.Client, seconds: float, *, release_in_background: bool = False) -> Cycles:
     """Lock and unlock repeatedly, without competition."""
-    async with locks_of(client) as locks:
 
-        async def lock_once() -> None:
-            async with locks.lock("bench/lock", release_in_background=release_in_background):
-                pass
+    async def lock_once() -> None:
+        async with client.lock("bench/lock", release_in_background=release_in_background):
+            pass
 
-        return await one_by_one(lock_once, seconds)
-
-
-def locks_of(client: coord.Client) -> AbstractAsyncContextManager[coord.Client | coord.Session]:
-    """Return what takes locks. Up to release 0.5, which `side_by_side.py --earlier` may run, only a session does."""
-    return nullcontext(client) if hasattr(client, "lock") else client.session(ttl=LOCK_TTL_S)
+    return await one_by_one(lock_once, seconds)
 
 
 async def one_by_one(call: Callable[[], Awaitable[None]], seconds: float) -> Cycles:
@@ -196,21 +190,16 @@ async def one_by_one(call: Callable[[], Awaitable[None]], seconds: float) -> Cyc
 
 
 async def transfer(options: argparse.Namespace) -> Cycles:
-    async with connected(options, 1) as [client], locks_of(client) as locks:
+    async with connected(options, 1) as [client]:
         await client.put_many(dict.fromkeys(ACCOUNTS.values(), b"0"))
-        return await one_by_one(partial(transfer_once, client, locks), options.seconds)
+        return await one_by_one(partial(transfer_once, client), options.seconds)
 
 
-async def transfer_once(client: coord.Client, locks: coord.Client | coord.Session, **options: Any) -> None:
+async def transfer_once(client: coord.Client, **options: Any) -> None:
     """Lock two accounts, read both balances in one request, and write both if the locks are still held."""
     source, target = ACCOUNTS
-    if isinstance(locks, coord.Client):
-        async with locks.lock(source, target, **options) as both:
-            await client.txn(then=await new_balances(client), fence=both)
-    else:
-        async with locks.lock(source) as first, locks.lock(target) as second:
-            is_held = coord.create_revision(second.key) == second.fence
-            await client.txn(when=[is_held], then=await new_balances(client), fence=first)
+    async with client.lock(source, target, **options) as both:
+        await client.txn(then=await new_balances(client), fence=both)
 
 
 async def new_balances(client: coord.Client) -> list[Any]:

@@ -159,9 +159,7 @@ class Loads:
             "lock": lambda: partial(self.lock, [self.client], 100, ttl=TTL_S),
             "lock-background": lambda: partial(self.lock, [self.client], 100, ttl=TTL_S, release_in_background=True),
             "handoff": lambda: partial(self.lock, self.sessions, 5),
-            "transfer": lambda: partial(
-                self.callers, lambda _: transfer_once(self.client, self.client, ttl=TTL_S), 1, 50
-            ),
+            "transfer": lambda: partial(self.callers, lambda _: transfer_once(self.client, ttl=TTL_S), 1, 50),
             "grpc-put-1-1": partial(self.grpc, "Put", 1, 1, 200),
             "grpc-put-follower": partial(self.grpc, "Put", 1, 1, 200, first=1),
             "grpc-lock-any": self.mutex,

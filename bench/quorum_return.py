@@ -1,7 +1,7 @@
 """Measures whether the dials of lock holders delay the election when a lost quorum returns.
 
     python bench/quorum_return.py
-    python bench/quorum_return.py --earlier 3fd13b8c    with the client of that commit as a third side
+    python bench/quorum_return.py --earlier ad2dce4f    with the client of that commit as a third side
 
 Three nodes use TLS. Each holder has a client and a lock of its own, and all reach one follower, as behind a balancer
 whose other members are gone. The leader is killed, and the other follower is stopped by SIGSTOP. That follower

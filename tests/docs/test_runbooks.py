@@ -23,7 +23,7 @@ NOT_RUN = {
     "Get keys back from a backup",
     # It needs systemd and a bucket: see tests/systemd/bucket.py.
     "Save to a bucket each day",
-    # It is for hosts from `coord init`: see tests/integration/test_way_back.py.
+    # It is for hosts from `coord init`: see tests/integration/test_ca_rotation.py.
     "Replace the CA",
     # It is for hosts from `coord init`: see tests/integration/test_volume_snapshots.py.
     "Go back to snapshots of volumes",

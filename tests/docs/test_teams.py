@@ -165,20 +165,3 @@ def test_grpc_and_the_json_gateway_meet_both(host, run):
     assert 'coord_quota_used{unit="keys"} 1\n' in metrics
     assert "to revoke all 1 now, run 'coord lease revoke --of-user go'" in run("user delete go")
     assert "revoked: 1." in run("lease revoke --of-user go")
-
-
-def test_a_lower_version_prints_the_commands_that_set_both_again(run, monkeypatch):
-    run("user limit other --watches=3")
-    monkeypatch.setattr("coord.cli.commands.users.user_limit.LISTED_MAX", 2)  # the list of all limits seems to be cut
-    said = run("upgrade lower --to 0.4")
-    commands = re.findall("run: (coord .*)", said)
-    assert commands == [
-        "coord quota set --bytes 10 -- go/",
-        "coord quota set --keys 1 -- shop/",
-        "coord user limit other --watches 3",
-        "coord user limit shop --leases 2",
-        "coord cert require",
-    ]
-    assert "No quota applies" in run("quota list")
-    assert "has no limits" in run("user limit shop")
-    assert run("\n".join(commands), fails=True).count("coord upgrade finish") == 5

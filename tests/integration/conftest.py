@@ -10,7 +10,7 @@ import pytest
 from .cluster import NodeProcess
 from .processes import ProcessCluster
 from .recorded import keep_run
-from .releases import EACH_EARLIER, EARLIER, Release, unpack
+from .releases import EACH_EARLIER, EARLIER, LAST, Release, unpack
 
 
 @pytest.fixture
@@ -83,5 +83,11 @@ def cluster(make_cluster: MakeCluster) -> ProcessCluster:
 
 @pytest.fixture(scope="session", params=EACH_EARLIER)
 def earlier(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Release:
-    """Each earlier release."""
+    """Each earlier release, to make data with."""
     return unpack(EARLIER[request.param], tmp_path_factory.mktemp("earlier"))
+
+
+@pytest.fixture(scope="session")
+def last(tmp_path_factory: pytest.TempPathFactory) -> Release:
+    """The last release, whose members and programs run beside today's."""
+    return unpack(LAST, tmp_path_factory.mktemp("last"))

@@ -1,6 +1,6 @@
 """Draws numbers from a counter until its input ends: `counter_program.py live ENDPOINTS NAME`.
 
-It runs with the client of 0.9 or later. At the end it stores the numbers that it has drawn in the key `drawn/NAME`.
+At the end it stores the numbers that it has drawn in the key `drawn/NAME`.
 """
 
 import json

@@ -1,7 +1,7 @@
-"""A program as users of the first release wrote it: `release_program.py MODE ENDPOINTS NAME`.
+"""A program that runs with the client of the last release too: `release_program.py MODE ENDPOINTS NAME`.
 
-It uses no later features, and runs with the client of any release. `once` makes each kind of call. `live` holds a lock
-and a session, and writes and watches until its input ends. It checks that nothing is missed, doubled or lost.
+`once` makes each kind of call. `live` holds a lock and a session, and writes and watches until its input ends. It
+checks that nothing is missed, doubled or lost.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Earlier releases of coord, taken from this repository's history. They run with today's libraries."""
+"""Earlier releases of coord, taken from this repository's history. They run with today's libraries.
+
+Only `LAST` runs beside today's code. The releases before it only make the data that today's code must open.
+"""
 
 from __future__ import annotations
 
@@ -34,6 +37,8 @@ NINTH: Final = "3b8fa8f130c1af285f58a05dfaae6552e2f4dafe"
 """Release 0.9.0."""
 TENTH: Final = "3fd13b8c5ff0e9ffb1c4e47664be0dc7487b940c"
 """Release 0.10.0."""
+LAST: Final = "ad2dce4f64d2cd2e314adb4a65987eec1a619b66"
+"""Release 1.0.0."""
 EARLIER: Final = {
     "0.1": FIRST,
     "0.2": SECOND,
@@ -45,11 +50,10 @@ EARLIER: Final = {
     "0.8": EIGHTH,
     "0.9": NINTH,
     "0.10": TENTH,
+    "1.0": LAST,
 }
-EACH_EARLIER: Final = [
-    pytest.param(name, marks=[] if name == list(EARLIER)[-1] else pytest.mark.nightly) for name in EARLIER
-]
-"""The names, as parameters of a test. CI takes only the last release."""
+EACH_EARLIER: Final = [pytest.param(name, marks=[] if name == "0.6" else pytest.mark.nightly) for name in EARLIER]
+"""The names, as parameters of a test. CI takes only 0.6, whose log can have puts that later cluster versions refuse."""
 _PROGRAM: Final = Path(__file__).with_name("release_program.py")
 _PROGRAM_TIMEOUT_S: Final = 120.0
 _REPOSITORY: Final = Path(__file__).parents[2]
@@ -61,6 +65,15 @@ class Release:
 
     name: str
     wrapper: tuple[str, ...] = ()
+
+    def run(self, *words: object) -> str:
+        """Run Python with this release, check that it succeeds, and return its output."""
+        command = [*self.wrapper, sys.executable, *map(str, words)]
+        return subprocess.check_output(command, text=True, timeout=_PROGRAM_TIMEOUT_S)
+
+    def command(self, *words: object) -> str:
+        """Run this release's `coord` command on a cluster, with timeouts that suit a busy machine."""
+        return self.run("-m", "coord", *words, "--command-timeout=60s", "--dial-timeout=60s")
 
     def run_program(self, mode: str, endpoints: str) -> None:
         """Run `release_program.py` with this release's client, and check that it succeeds."""

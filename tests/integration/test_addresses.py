@@ -8,6 +8,8 @@ from pathlib import Path
 
 import pytest
 
+from .releases import Release
+
 pytestmark = pytest.mark.nightly
 PRELUDE = f"""
 set -e
@@ -93,11 +95,16 @@ def test_the_first_host_waits_for_the_others_and_finishes_after_a_crash(tmp_path
     run(script, tmp_path)
 
 
-def test_without_registered_keys_a_host_moves_with_a_quorum_and_else_says_why_not(tmp_path: Path) -> None:
-    script = """
+def test_without_registered_keys_a_host_moves_with_a_quorum_and_else_says_why_not(
+    tmp_path: Path, last: Release
+) -> None:
+    """The last release can still lower the cluster version to one without registered keys."""
+    script = f"""
+    export {last.wrapper[1]}
     on n1 init --address 127.0.0.1
     for n in 2 3; do on n$n join $(token $((n - 1))) --address 127.0.0.$n; says n$n "as one of"; done
     coord upgrade lower --to 0.4 > /dev/null
+    unset PYTHONPATH
     on n3 renumber --address 127.0.1.3; says n3 "has its new address"
     kill -9 $(cat n3.pid)
     coord renumber --address 127.0.1.2 --dir n2 --wait 10s 2>&1 | grep ^Error

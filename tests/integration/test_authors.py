@@ -1,4 +1,4 @@
-"""The authors of writes on real processes: through etcd's API, beside a hung member, and beside release 0.8."""
+"""The authors of writes on real processes: through etcd's API, and beside members that hang or record none."""
 
 from __future__ import annotations
 
@@ -13,8 +13,6 @@ import pytest
 
 import coord
 from tests.cli.runners import clean_environ, run_here
-
-from .releases import EIGHTH, TODAY, unpack
 
 pytestmark = pytest.mark.slow
 
@@ -62,17 +60,9 @@ def test_etcds_clients_have_their_names_also_on_a_shared_connection(node):
     assert history(node, "e/", "--prefix").count("from 127.0.0.1") == 7
 
 
-def lower(endpoints):
-    """Lower the cluster version, so that release 0.8 can start on the members' data."""
-    environ = clean_environ(COORD_ENDPOINTS=endpoints, COORD_COMMAND_TIMEOUT="60s")
-    status, _, stderr = run_here(["upgrade", "lower", "--to", "0.8"], environ)
-    assert status == 0, stderr
-
-
-def test_members_that_hang_or_run_0_8_are_named_and_keep_their_records(make_cluster, tmp_path):
+def test_members_that_hang_are_named_and_records_outlast_a_run_without_any(make_cluster):
     cluster = make_cluster()
     cluster.start()
-    lower(cluster.endpoints)
     asked = cluster[cluster.leader()]
     one, other = (cluster[name] for name in cluster.followers())
     for node in (asked, one, other):
@@ -87,17 +77,10 @@ def test_members_that_hang_or_run_0_8_are_named_and_keep_their_records(make_clus
     cluster.resume(one.name)
 
     other.stop()
-    unpack(EIGHTH, tmp_path / "0.8").put_on(other)
-    other.start()
-    put(other, "k", "through 0.8")
-    assert f"{other.name} gave no answer, because it runs an older release" in history(asked, "k", "--authors")
-    assert history(other, "k", "--authors").count("author unknown") == 4
-    assert history(other, "k", "--prefix", f"--endpoints={other.endpoint},{asked.endpoint}").count("  by ") == 2
-    with coord.connect_sync(other.endpoint, timeout=WAIT_S) as client:
-        assert list(client.history("k", authors=True).silent) == [other.name]
+    other.start("--record-authors=false")
+    put(other, "k", "unrecorded")
 
     other.stop()
-    TODAY.put_on(other)
     other.start()
     put(other, "k", "again")
     assert authors(other, "k") == [*everybody, None, ("write", "again")]
@@ -106,9 +89,8 @@ def test_members_that_hang_or_run_0_8_are_named_and_keep_their_records(make_clus
 
 @pytest.mark.nightly
 def test_older_data_under_a_newer_record_gives_no_wrong_author(node, tmp_path):
-    """Release 0.8 makes the same revision again, with the same key and value, and a compaction drops its time."""
+    """A run that records no authors makes the same revision with the same pair. A compaction drops its time."""
     node.start()
-    lower(node.endpoint)
     put(node, "kept", "ann")
     node.stop()
     shutil.copytree(node.data, tmp_path / "copy", ignore=shutil.ignore_patterns("authors"))
@@ -117,13 +99,11 @@ def test_older_data_under_a_newer_record_gives_no_wrong_author(node, tmp_path):
     node.stop()
     shutil.copytree(tmp_path / "copy", node.data, dirs_exist_ok=True)
     node.note("put back")
-    unpack(EIGHTH, tmp_path / "0.8").put_on(node)
-    node.start()
+    node.start("--record-authors=false")
     with coord.connect_sync(node.endpoint, timeout=WAIT_S) as client:
         client.put("k", b"same")
         client.compact(client.put("later", b""))
     node.stop()
-    TODAY.put_on(node)
     node.start()
     put(node, "ready", "")
     assert authors(node, "k")[-1] is None

@@ -118,8 +118,6 @@ def test_a_rotation_disturbs_no_program_and_ends_the_old_ca(
         assert re.search("user ann: .* from 127.0.0.1", out)
         assert "join token for n3" in out
         assert "--yes" in err
-        assert one.run("upgrade", "lower", "--to=0.4") == 1
-        assert "cannot lower the cluster version during a CA rotation" in capsys.readouterr().err
         assert works(old, one)
         for host in (two, one):
             assert host.run("ca", "rotate", "--yes") == 0

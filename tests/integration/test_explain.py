@@ -30,7 +30,6 @@ from .cluster import NodeProcess
 from .conftest import MakeCluster
 from .faults import SILENT
 from .processes import ProcessCluster
-from .releases import SECOND, unpack
 from .test_identity import back_up, roll_back
 
 pytestmark = pytest.mark.slow
@@ -312,17 +311,3 @@ def test_a_refused_certificate(node: NodeProcess, tmp_path: Path) -> None:
                 client.status()
 
         expect(node.log_path, "tls_refused", None, go_on=call)
-
-
-@pytest.mark.nightly
-def test_the_log_of_release_0_2(
-    make_cluster: MakeCluster, tmp_path_factory: pytest.TempPathFactory, capsys: pytest.CaptureFixture[str]
-) -> None:
-    node = make_cluster(1)["n1"]
-    unpack(SECOND, tmp_path_factory.mktemp("earlier")).put_on(node)
-    node.start()
-    node.kill()
-    node.start()
-    expect(node.directory, "member_died", "n1")
-    assert main(["explain", f"--endpoints={node.endpoint}"]) == 1
-    assert "this call needs coord 0.3" in capsys.readouterr().err

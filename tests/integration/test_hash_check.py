@@ -19,7 +19,6 @@ from coord.store.overlay import Segment
 
 from .cluster import NodeProcess
 from .processes import ProcessCluster
-from .releases import FIRST, TODAY, unpack
 from .test_membership import members, votes
 
 pytestmark = pytest.mark.slow
@@ -96,39 +95,3 @@ def test_a_check_does_not_leave_the_store_in_memory(make_cluster: Callable[..., 
     passed = len(leader.events("state.check.passed"))
     until(lambda: len(leader.events("state.check.passed")) > passed + 2, TIMEOUT_S, "checks of the full store")
     assert resident_file_bytes(leader.pid) - before < 16 * MIB
-
-
-@pytest.mark.nightly
-def test_a_member_of_the_first_release_is_skipped_and_gets_no_hash_check_message(
-    make_cluster: Callable[..., ProcessCluster], tmp_path: Path
-) -> None:
-    """The first release closes the link at an unknown message. It may also replace the node that asked for reports."""
-    first = unpack(FIRST, tmp_path / "first")
-    often = {"COORD_CORRUPT_CHECK_TIME": "1s"}
-    cluster = make_cluster()
-    for node in cluster.nodes.values():
-        first.put_on(node)
-    cluster.start()
-    for node in cluster.nodes.values():
-        TODAY.put_on(node)
-        node.kill()
-        node.start(environ=often)
-    for _ in range(3):
-        name = cluster.leader()
-        cluster[name].wait_for_event("state.check.passed")
-        first.put_on(cluster[name])
-        cluster[name].kill()
-        cluster[name].start(environ=often)
-        if (leader := cluster.leader()) != name:
-            event = cluster[leader].wait_for_event("state.check.passed")
-            assert len(event["members"]) >= 2
-        assert not cluster[name].events("peer.message.refused")
-        TODAY.put_on(cluster[name])
-        cluster[name].kill()
-        cluster[name].start(environ=often)
-        assert not any(node.events("state.check.failed") for node in cluster.nodes.values())
-    until(
-        lambda: any(len(event["members"]) == 3 for event in cluster[cluster.leader()].events("state.check.passed")),
-        TIMEOUT_S,
-        "all three are compared, whatever release wrote their stores",
-    )

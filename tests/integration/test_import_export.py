@@ -20,12 +20,14 @@ from coord.cli.global_flags import settings_of
 from coord.client.sync.client import BlockingClient
 from coord.errors import AnswerGone, InvalidArgument, LockLost, PermissionDenied
 from coord.etcd.encoding.protobuf import write
-from coord.protocol.features import NEWEST
+from coord.protocol.features import NEWEST, RELEASES
 from coord.tools.importer.batch import Batch
 from tests.etcd.files.files import real, written
 from tests.etcd.files.test_round_trips import etcd_file
 
 from .cluster import NodeProcess
+from .releases import TODAY
+from .test_old_data import start_earlier
 
 pytestmark = pytest.mark.slow
 
@@ -65,6 +67,10 @@ def test_a_lock_that_is_taken_between_the_read_and_the_write_keeps_its_lease(
     loses_answer: bool,
 ) -> None:
     """S51: the export of a standby has the key of a lock without its lease."""
+    if version < NEWEST:
+        start_earlier(node, RELEASES[version])
+        node.stop()
+        TODAY.put_on(node)
     node.start()
     commit = Batch.commit
     txn = BlockingClient.txn
@@ -85,7 +91,6 @@ def test_a_lock_that_is_taken_between_the_read_and_the_write_keeps_its_lease(
     monkeypatch.setattr(Batch, "commit", take_and_commit)
     with coord.connect_sync(node.endpoint) as root:
         root.put("ready", b"")
-    assert version == NEWEST or run(node, "upgrade", "lower", "--to=0.5")[0] == 0
     with (
         coord.connect_sync(node.endpoint, namespace="team/") as client,
         client.session(60) as session,

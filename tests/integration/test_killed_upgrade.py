@@ -20,11 +20,9 @@ WITHIN_S = 0.9
 
 
 @pytest.mark.nightly
-def test_a_first_start_that_is_killed_leaves_the_data_whole_for_both_releases(
-    node: NodeProcess, earlier: Release
-) -> None:
+def test_a_first_start_that_is_killed_leaves_the_data_whole_for_both_releases(node: NodeProcess, last: Release) -> None:
     randomness = random.Random(17)
-    earlier.put_on(node)
+    last.put_on(node)
     node.start()
     with coord.connect_sync(node.endpoint, timeout=60.0) as client:
         for number in range(200):
@@ -34,11 +32,11 @@ def test_a_first_start_that_is_killed_leaves_the_data_whole_for_both_releases(
         before = client.hash_kv(revision=revision).hash
         node.kill()
         for start in range(STARTS):
-            (TODAY if start % 2 == 0 else earlier).put_on(node)
+            (TODAY if start % 2 == 0 else last).put_on(node)
             node.spawn()
             time.sleep(randomness.uniform(0, WITHIN_S))
             node.kill()
-        for release in (earlier, TODAY):
+        for release in (last, TODAY):
             release.put_on(node)
             node.start()
             assert client.hash_kv(revision=revision).hash == before

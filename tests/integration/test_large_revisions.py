@@ -17,7 +17,6 @@ from coord.protocol.features import OLDEST
 from coord.store.offline.reader import open_member
 from tests.store.offline.test_restore import make_snapshot
 
-from .releases import EACH_EARLIER, EARLIER, unpack
 from .test_etcd_runbooks import posted
 
 
@@ -51,11 +50,3 @@ def test_history_json_metrics_and_etcds_file(restored: Server, tmp_path: Path) -
     assert main(["snapshot", "restore", str(tmp_path / "etcd.db"), f"--data-dir={tmp_path / 'again'}"]) == 0
     with open_member(ReadOnlyDisk(), tmp_path / "again") as stored:
         assert decode_record(stored.machine.get(b"kept") or b"")[2] == last < stored.machine.revision
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("name", EACH_EARLIER)
-def test_an_earlier_release_serves_them(restored: Server, name: str, tmp_path: Path) -> None:
-    restored.wrapper = unpack(EARLIER[name], tmp_path / "earlier").wrapper
-    with restored as node, coord.connect_sync(node.endpoint, timeout=START_TIMEOUT_S) as client:
-        write_watch_and_compact(client)

@@ -431,7 +431,7 @@ def test_without_drain_the_command_of_an_instance_gets_sigterm_at_once(
         until(lambda: contenders(client, "undrained"), WAIT_S)
         running.process.terminate()
         assert running.line() == "term"
-        assert contenders(client, "undrained"), "as in 0.4, it is registered until the command ends"
+        assert contenders(client, "undrained"), "it is registered until the command ends"
         running.process.send_signal(signal.SIGHUP)
         running.process.wait(WAIT_S)
 

@@ -19,7 +19,7 @@ from coord.protocol.invites import parse_token
 from tests.etcd.files.files import real, written
 
 from .cluster import NodeProcess
-from .releases import EARLIER, unpack
+from .releases import EACH_EARLIER, EARLIER, unpack
 from .test_init_and_join import WAIT_S, Capture, Host, hosts  # noqa: F401
 
 pytestmark = [pytest.mark.slow, pytest.mark.nightly]
@@ -182,7 +182,7 @@ def test_the_users_of_etcd_log_in_after_the_move(hosts: list[Host]) -> None:  # 
         client.get("app/color")
 
 
-@pytest.mark.parametrize("name", list(EARLIER)[1:])
+@pytest.mark.parametrize("name", EACH_EARLIER[1:])
 def test_a_cluster_of_an_earlier_release_moves_in(node: NodeProcess, name: str, tmp_path: Path) -> None:
     """The first release made no backups."""
     earlier = unpack(EARLIER[name], node.directory / "earlier")

@@ -21,7 +21,6 @@ from tests.cli.runners import clean_environ
 
 from .cluster import NodeProcess
 from .conftest import MakeCluster
-from .releases import Release
 
 pytestmark = pytest.mark.slow
 
@@ -66,36 +65,23 @@ def running(*words: str) -> Iterator[subprocess.Popen[str]]:
             process.kill()
 
 
-def lose_two_locks(node: NodeProcess, *, hangs_up: bool = False) -> str:
-    """Let one holder be paused and another block its event loop. Return what they have written to standard error."""
+def lose_two_locks(node: NodeProcess) -> None:
+    """Let one holder be paused and another block its event loop."""
     with running("-c", PAUSED, node.endpoint) as paused, running("-c", BLOCKED, node.endpoint) as blocked:
         with coord.connect_sync(node.endpoint, timeout=TIMEOUT_S) as client:
             with client.lock("paused", wait=TIMEOUT_S):
                 pass
-            if hangs_up:
-                client.close_clients(address="127.0.0.1")
+            client.close_clients(address="127.0.0.1")  # as a node does during a longer pause
         paused.send_signal(signal.SIGCONT)
         said = [one.communicate(timeout=TIMEOUT_S) for one in (paused, blocked)]
     assert [output for output, _ in said] == ["lost\n"] * 2, said
-    return "".join(errors for _, errors in said)
 
 
 def test_a_paused_and_a_blocked_holder_tell_the_node_before_they_exit(node: NodeProcess) -> None:
     node.start()
-    lose_two_locks(node, hangs_up=True)  # as a node does during a longer pause
+    lose_two_locks(node)
     assert "this process was paused" in node.wait_for_event(LOST, cause="paused")["reason"]
     assert "at <string>:7 in main" in node.wait_for_event(LOST, cause="blocked")["reason"]
-
-
-def test_an_earlier_node_and_the_program_notice_nothing(node: NodeProcess, earlier: Release) -> None:
-    earlier.put_on(node)
-    node.start()
-    before = len(node.log())
-    assert lose_two_locks(node) == ""
-    lines = [line for line in node.log()[before:] if line["event"].startswith("client.")]
-    assert [
-        line for line in lines if line["level"] not in ("debug", "info") and not line["event"].endswith(".slow")
-    ] == []
 
 
 def report(client: coord.BlockingClient, *arguments: Any) -> None:

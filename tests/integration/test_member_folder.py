@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 import shutil
 import subprocess
-from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
@@ -24,8 +23,7 @@ from coord.store.member_folder import data_path, make_member_folder, move_restor
 from coord.store.offline.reader import open_member
 from tests.store.offline.test_restore import make_snapshot
 
-from .releases import FIFTH, unpack
-from .test_etcd_runbooks import ETCD, URLS, client_of, config_of, members_in, prepared, restored
+from .test_etcd_runbooks import ETCD, URLS, config_of, members_in, prepared, restored
 
 
 def move_to_top(path: Path) -> None:
@@ -148,29 +146,6 @@ def test_removing_the_folder_wipes_the_node(is_restored: bool, tmp_path: Path) -
         node.start()
         with coord.connect_sync(node.endpoint, timeout=START_TIMEOUT_S) as client:
             assert client.get("k") is None
-
-
-@pytest.mark.slow
-def test_release_0_5_refuses_each_new_directory_until_the_data_is_moved(tmp_path: Path, monkeypatch) -> None:
-    monkeypatch.setattr("coord.etcd.files.from_etcd.NEWEST", 4)  # as after `coord upgrade lower --to 0.5`
-    earlier = unpack(FIFTH, tmp_path / "earlier")
-    node = Server(tmp_path, program=(*earlier.wrapper, *ETCD))
-    (restored(tmp_path / "apart") / "member/wal").rename(tmp_path / "wal")
-    own = (f"--name={node.name}", f"--initial-advertise-peer-urls={node.peer_url}")
-    with ExitStack() as stack:
-        stack.callback(node.cleanup)
-        for path, *flags in (
-            (tmp_path / "new",),
-            (tmp_path / "apart", f"--wal-dir={tmp_path / 'wal'}"),
-            (restored(node.data, URLS[:1]),),
-        ):
-            prepared(path, *own, *flags)
-            assert node.spawn(f"--data-dir={path}", *flags).wait(START_TIMEOUT_S) == 1
-            assert f"{path} holds the data of etcd" in node.log_path.read_text()
-        move_to_top(node.data)
-        node.start()
-        with client_of(node) as client:
-            assert [pair.value for pair in client.range("app/color")] == [b"green"]
 
 
 @pytest.mark.slow

@@ -1,4 +1,4 @@
-"""Clients of 0.9 and of today share a counter, while its cluster is upgraded and loses its leader."""
+"""Clients of two releases share a counter, while its cluster is upgraded, rises from version 6 and loses its leader."""
 
 import json
 from pathlib import Path
@@ -10,7 +10,7 @@ from bench.launcher import until
 from coord.client.updates.increments import IncrementState
 from tests.cli.runners import clean_environ, run_here
 
-from .releases import NINTH, TODAY, unpack
+from .releases import TODAY
 from .test_upgrade import replace
 
 pytestmark = [pytest.mark.slow, pytest.mark.nightly]
@@ -18,12 +18,13 @@ PROGRAM = Path(__file__).with_name("counter_program.py")
 TIMEOUT_S = 60.0
 
 
-def test_each_number_is_given_once_and_none_is_skipped(make_cluster, tmp_path):
-    earlier = unpack(NINTH, tmp_path / "earlier")
+def test_each_number_is_given_once_and_none_is_skipped(make_cluster, last):
     cluster = make_cluster()
     for node in cluster.nodes.values():
-        earlier.put_on(node)
+        last.put_on(node)
     cluster.start()
+    cluster.wait_for_version()
+    last.command("upgrade", "lower", "--to=0.9", f"--endpoints={cluster.endpoints}")
     environ = clean_environ(COORD_ENDPOINTS=cluster.endpoints)
     numbers = []
 
@@ -35,7 +36,7 @@ def test_each_number_is_given_once_and_none_is_skipped(make_cluster, tmp_path):
         return IncrementState.of(driver).cluster_adds
 
     with coord.connect_sync(cluster.endpoints, timeout=TIMEOUT_S) as client:
-        with earlier.living(cluster.endpoints, PROGRAM), TODAY.living(cluster.endpoints, PROGRAM):
+        with last.living(cluster.endpoints, PROGRAM), TODAY.living(cluster.endpoints, PROGRAM):
             assert client.increment("window", ttl=3600) == 1
             for name in cluster.nodes:
                 assert not draw_and_see_whether_the_cluster_adds()

@@ -30,12 +30,12 @@ def join(cluster: ProcessCluster, name: str, release: Release, leader: str) -> N
 
 
 @pytest.mark.nightly
-def test_members_of_either_release_join_while_the_other_one_leads(make_cluster: MakeCluster, earlier: Release) -> None:
+def test_members_of_either_release_join_while_the_other_one_leads(make_cluster: MakeCluster, last: Release) -> None:
     cluster = make_cluster()
     for name in ("n1", "n3"):
-        earlier.put_on(cluster[name])
+        last.put_on(cluster[name])
     cluster.start()
     outgrow_the_log(cluster)
-    join(cluster, "n4", earlier, leader="n2")
+    join(cluster, "n4", last, leader="n2")
     join(cluster, "n5", TODAY, leader="n1")
     cluster.check_agreement()

@@ -1,4 +1,4 @@
-"""Programs of an earlier release and of today's share a queue, jobs and partitions, as in a rolling deploy."""
+"""Programs of the last release and of today's share a queue, jobs and partitions, as in a rolling deploy."""
 
 import subprocess
 import sys
@@ -9,9 +9,9 @@ import pytest
 
 import coord
 from bench.launcher import until
-from tests.dates import distant_month, lasting_period
+from tests.dates import distant_month
 
-from .releases import EACH_EARLIER, EARLIER, TODAY, unpack
+from .releases import TODAY
 from .worker_program import SHARDS
 
 pytestmark = pytest.mark.slow
@@ -28,11 +28,8 @@ with coord.connect_sync(sys.argv[1], timeout=60) as client, client.session(600) 
 """
 
 
-@pytest.mark.parametrize("release", EACH_EARLIER[3:])
-def test_each_piece_of_work_is_done_once_by_programs_of_two_releases(node, tmp_path, release):
-    """The program needs 0.4 or later."""
-    earlier = unpack(EARLIER[release], tmp_path / "earlier")
-    names = {earlier.name, TODAY.name}
+def test_each_piece_of_work_is_done_once_by_programs_of_two_releases(node, last):
+    names = {last.name, TODAY.name}
     node.start()
 
     def values(prefix):
@@ -48,7 +45,7 @@ def test_each_piece_of_work_is_done_once_by_programs_of_two_releases(node, tmp_p
         return len(pairs) == 4 and callers == names and Counter(values("owns/").values()) == dict.fromkeys(names, 3)
 
     with coord.connect_sync(node.endpoint, timeout=TIMEOUT_S) as client, TODAY.living(node.endpoint, PROGRAM):
-        with earlier.living(node.endpoint, PROGRAM):
+        with last.living(node.endpoint, PROGRAM):
             until(have_mixed, TIMEOUT_S, "that both releases have worked for each other")
             client.put("stop", b"")
             until(lambda: values("produced/").keys() == names, TIMEOUT_S, "the last items")
@@ -59,16 +56,14 @@ def test_each_piece_of_work_is_done_once_by_programs_of_two_releases(node, tmp_p
         assert sorted(item for item, _ in notes("done/")) == sorted(put)
         attempts = {(key.split()[0].endswith("0"), attempt) for key, attempt in values("done/").items()}
         assert attempts == {(False, "1"), (True, "2")}
-        # The earlier program is cancelled at its end. If that interrupts a periodic run, which does not ask for
+        # The older program is cancelled at its end. If that interrupts a periodic run, which does not ask for
         # `at_most_once`, today's program rightly runs it again.
         runs = sorted((key.split() for key in values("ran/")), key=lambda run: int(run[2]))
-        last = [run for run in runs if run[1] == earlier.name][-1]
-        assert set(Counter(run[0] for run in runs if run != last or run[0].isdigit()).values()) == {1}
+        final = [run for run in runs if run[1] == last.name][-1]
+        assert set(Counter(run[0] for run in runs if run != final or run[0].isdigit()).values()) == {1}
 
 
-@pytest.mark.parametrize("release", EACH_EARLIER[3:])
-def test_an_earlier_worker_takes_an_item_that_has_outlasted_a_stop(node, tmp_path, release):
-    earlier = unpack(EARLIER[release], tmp_path / "earlier")
+def test_an_earlier_worker_takes_an_item_that_has_outlasted_a_stop(node, last):
     node.start()
     attempts = []
 
@@ -88,26 +83,23 @@ def test_an_earlier_worker_takes_an_item_that_has_outlasted_a_stop(node, tmp_pat
         client.queue("q").put(b"a")
         supervise()
         until(lambda: any(b'"overruns":1' in kv.value for kv in client.range("q/", prefix=True)), TIMEOUT_S)
-        command = [*earlier.wrapper, sys.executable, "-c", DYING_WORKER, node.endpoint]
+        command = [*last.wrapper, sys.executable, "-c", DYING_WORKER, node.endpoint]
         attempt, lease = map(int, subprocess.check_output(command, timeout=TIMEOUT_S).split())
         client.lease_revoke(lease)
         supervise()
-    assert (attempt, attempts) == (3 if release == "0.4" else 2, [1, 2, 3])  # 0.4 counts each claim
+    assert (attempt, attempts) == (2, [1, 2, 3])
 
 
-@pytest.mark.parametrize("release", EACH_EARLIER[3:])
-def test_callers_of_two_releases_agree_on_a_period(node, tmp_path, release):
-    earlier = unpack(EARLIER[release], tmp_path / "earlier")
+def test_callers_of_two_releases_agree_on_a_period(node, last):
     node.start()
     month = distant_month()
-    flag = f"--every={lasting_period()}" if release == "0.4" else f"--cron=0 0 15 {month} *"
+    flag = f"--cron=0 0 15 {month} *"
 
     def call(caller, name, *flags):
         line = [sys.executable, "-m", "coord", "once", name, f"--endpoints={node.endpoint}", "--ttl=60", *flags]
         command = [*caller.wrapper, "env", f"TZ={ZONE}", *line, "--", "echo", "ran"]
         return subprocess.run(command, capture_output=True, check=True, timeout=TIMEOUT_S).stdout == b"ran\n"
 
-    assert [call(earlier, "a", flag), call(TODAY, "a", flag)] == [True, False]
-    assert [call(TODAY, "b", flag, f"--timezone={ZONE}"), call(earlier, "b", flag)] == [True, False]
-    if release != "0.4":  # which stores no schedule
-        assert not call(TODAY, "a", f"--cron=0 1 15 {month} *")
+    assert [call(last, "a", flag), call(TODAY, "a", flag)] == [True, False]
+    assert [call(TODAY, "b", flag, f"--timezone={ZONE}"), call(last, "b", flag)] == [True, False]
+    assert not call(TODAY, "a", f"--cron=0 1 15 {month} *")

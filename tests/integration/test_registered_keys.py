@@ -21,6 +21,7 @@ from coord.transport.tls.context import Tls
 
 from .releases import FOURTH, unpack
 from .test_init_and_join import WAIT_S, Capture, Host, hosts  # noqa: F401
+from .test_way_back import form
 
 pytestmark = pytest.mark.slow
 
@@ -93,18 +94,16 @@ def test_one_command_ends_the_unregistered_certificates_of_an_older_cluster(
     capsys: Capture,
 ) -> None:
     one, two, gone, new = hosts
-    path = unpack(FOURTH, tmp_path / "old").wrapper[1].removeprefix("PYTHONPATH=")
-    old = "-c", f"import runpy, sys; sys.path.insert(0, {path!r}); runpy.run_module('coord', run_name='__main__')"
-    one.spawn(*old, "init", *one.flags)
-    for host, token in zip((two, gone), one.tokens(), strict=True):
-        host.spawn(*old, "join", token, *host.flags)
-        host.wait_for(" voters.")
+    fourth = unpack(FOURTH, tmp_path / "old")
+    form(fourth, one, two, gone)
     copy = read_profile(one.profile).tls()
     ann = certificate(one, "ann")
-    assert one.run("user", "add", "ann", "--no-password", "--prefix=ann/") == 0
-    for host, command in ((one, "init"), (two, "join"), (gone, "join")):
+    fourth.command("user", "add", "ann", "--no-password", "--prefix=ann/", f"--profile={one.profile}")
+    for host in (one, two, gone):
         host.close()
+    for host, command in ((one, "init"), (two, "join"), (gone, "join")):
         host.start(command)
+    for host in (one, two, gone):
         host.wait_for("node.service.ready")
     assert one.run("cert", "require") == 1
     assert "upgrade finish" in capsys.readouterr().err

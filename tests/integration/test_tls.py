@@ -41,7 +41,7 @@ from .certificates import Files
 from .cluster import NodeProcess
 from .conftest import MakeCluster
 from .processes import ProcessCluster
-from .releases import TENTH, TODAY, unpack
+from .releases import TODAY, Release
 
 pytestmark = pytest.mark.slow
 
@@ -118,13 +118,12 @@ def test_a_running_cluster_moves_to_tls_and_back_while_clients_write(cluster: Pr
 
 @pytest.mark.nightly
 def test_members_that_prefer_tls_probe_a_member_of_the_last_release_without_it(
-    make_cluster: MakeCluster, files: Files, tmp_path: Path
+    make_cluster: MakeCluster, files: Files, last: Release
 ) -> None:
     """A member probes the others after each start."""
     cluster = make_cluster()
-    earlier = unpack(TENTH, tmp_path / "earlier")
     for node in cluster.nodes.values():
-        earlier.put_on(node)
+        last.put_on(node)
     cluster.start()
     with writing(cluster.endpoints, None):
         for name in ("n2", "n3"):

@@ -1,6 +1,6 @@
-"""A producer, a worker, a caller of jobs and a partition worker, as users of 0.4 wrote them.
+"""A producer, a worker, a caller of jobs and a partition worker.
 
-`worker_program.py live ENDPOINTS NAME` runs with the client of any release from 0.4 on. It produces until the key
+`worker_program.py live ENDPOINTS NAME` runs with the client of the last release too. It produces until the key
 `stop` exists, and works until its input ends. It notes all work under `WHAT/SUBJECT NAME FENCE`.
 """
 

@@ -8,7 +8,7 @@ import tomllib
 from pathlib import Path
 
 from scripts.needs import DOWNLOAD
-from tests.integration.releases import FIFTH, NINTH, TENTH
+from tests.integration.releases import FIFTH, LAST
 from tests.systemd.image import bootstrap
 
 from .shell import BUILD, ROOT, RUN, attempt, sh
@@ -31,7 +31,7 @@ def download() -> None:
     wanted = set()
     for text in (
         (ROOT / "pyproject.toml").read_text(),
-        *(sh(f"git show {old}:pyproject.toml") for old in (FIFTH, NINTH, TENTH)),
+        *(sh(f"git show {old}:pyproject.toml") for old in (FIFTH, LAST)),
     ):
         settings = tomllib.loads(text)
         extras = settings["project"]["optional-dependencies"]

@@ -34,7 +34,7 @@ _ON_ONE_RELEASE = (
 _ON_THEIR_OWN = (
     *(trust.own_ca, trust.renewed_ca, others.one_member, data.automatic_backup, gitops.rendered, gitops.synced),
     *(bucket.synced_bucket, failures.failed_resize, failures.mended_install, failures.removed_team),
-    *(others.dependency, others.former_chart, others.older_chart),
+    *(others.dependency, others.former_chart),
     *(manifests.plain_manifest, manifests.tls_manifest, others.guest),
 )
 STEPS = {step.__name__: step for step in (templates.templates, image.image, *_ON_ONE_RELEASE, *_ON_THEIR_OWN)}

@@ -16,7 +16,7 @@ import time
 from pathlib import Path
 
 from scripts.needs import find
-from tests.integration.releases import FOURTH, unpack
+from tests.integration.releases import LAST, unpack
 from tests.lifecycle import handlers, limits, neighbour, steps, upkeep
 from tests.lifecycle.shop import Shop
 
@@ -59,8 +59,8 @@ def main() -> None:
     directory.chmod(0o711)  # for the database's user
     release = {}
     if "upgrade" in names:
-        unpack(FOURTH, directory / "0.4")
-        release = {"PYTHONPATH": str(directory / "0.4/src")}
+        unpack(LAST, directory / "last")
+        release = {"PYTHONPATH": str(directory / "last/src")}
     try:
         with Shop(directory, release) as shop:
             play(shop, names)

@@ -70,8 +70,7 @@ class Shop(ExitStack):
         """Set it all up as the manual does, and let customers come."""
         self.cluster.found(environ=self._release)
         self.cluster.coord(f"user add shop --namespace shop/ --save-profile {self.profile}")
-        if not self._release:
-            self.limit()
+        self.limit()
         self.create_database()
         self.client = self.enter_context(coord.connect_sync(profile=self.profile, timeout=WAIT_S))
         self.coord(f"put settings/quantity_max {QUANTITY_MAX}")
@@ -107,7 +106,7 @@ class Shop(ExitStack):
         return output_of(f"coord {words}", self.directory, self.environ)
 
     def limit(self) -> None:
-        """Give the shop the quota and the limit of the README, and no others. Nodes of 0.4 have neither."""
+        """Give the shop the quota and the limit of the README, and no others."""
         self.cluster.coord(f"quota set shop/ --bytes {QUOTA}")
         others = " ".join(f"--{name} none" for name in ("requests", "leases", "watches", "connections"))
         self.cluster.coord(f"user limit shop --write-bytes {WRITE_BYTES} {others}")

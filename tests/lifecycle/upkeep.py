@@ -16,7 +16,7 @@ from tests.lifecycle.steps import no_failed_work
 
 
 def upgrade(shop: Shop) -> None:
-    """Upgrade the nodes from 0.4, and end their unregistered certificates.
+    """Upgrade the nodes from the last release.
 
     Users notice nothing.
     """
@@ -27,8 +27,6 @@ def upgrade(shop: Shop) -> None:
             member.node.start()
             member.wait_for("node.service.ready")
         shop.cluster.coord("upgrade finish")
-        shop.cluster.coord("cert require")
-        shop.limit()
 
 
 def hosts(shop: Shop) -> None:

@@ -45,7 +45,6 @@ class Round:
     number: int
     revision: int
     randomness: random.Random
-    has_old_members: bool
     history: History = field(factory=History)
     holdings: list[Holding] = field(factory=list)
     done: Counter[tuple[str, str]] = field(factory=Counter)
@@ -251,8 +250,7 @@ def _contend_by_recipe(client: Client, api: NativeApi, name: bytes, is_election:
 def _contend_by_service(client: Client, api: EtcdApi, name: bytes, is_election: bool, lease: int) -> None:
     """Give up early, and call again with the same lease, as etcd's clients do after a timeout (S37)."""
     called_at = time.time()
-    # A member of 0.2 lets two in after such a retry.
-    for _ in range(1 if client.round.has_old_members else 8):
+    for _ in range(8):
         timeout_s = client.randomness.choice((0.02, 0.2, 1.0))
         try:
             if is_election:

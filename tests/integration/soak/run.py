@@ -1,4 +1,4 @@
-"""A soak: three nodes begin with an earlier release, and are upgraded. Then they meet all faults, round after round.
+"""A soak: three nodes begin with the last release, and are upgraded. Then they meet all faults, round after round.
 
 A round has its own clients and keys, and is checked when it ends. Once, the cluster is restored from a backup.
 """
@@ -29,7 +29,7 @@ from simulators.explain.judge import judge
 from simulators.explain.record import SUFFIX
 from tests.integration.fault_injector import DISK_COPY, Fault, FaultInjector, shut_down_gracefully
 from tests.integration.recorded import run_of
-from tests.integration.releases import EIGHTH, FIFTH, FOURTH, NINTH, SECOND, SEVENTH, SIXTH, TENTH, THIRD, unpack
+from tests.integration.releases import LAST, unpack
 from tests.integration.secured import SecuredCluster
 
 from .apis import APIS, PASSWORD
@@ -141,7 +141,7 @@ class Soak:
         self.play(steps, fills_store=self.partial_faults.full_store in faults)
 
     def upgrade(self) -> None:
-        """Replace one node after the other, with a fault after each. Only faults that earlier releases survive."""
+        """Replace one node after the other, with a fault after each."""
         injector = self.injector
         randomness = self.injector.randomness
         faults = randomness.sample((injector.kill, injector.pause, injector.isolate, injector.one_way), 2)
@@ -156,9 +156,7 @@ class Soak:
             third,
             self.finish,
         ]
-        with self.cluster.root() as root:
-            version = root.status().cluster_version
-        self.play(steps, has_old_members=version < NEWEST)
+        self.play(steps)
 
     def replace(self, name: str) -> str:
         node = self.cluster[name]
@@ -181,9 +179,7 @@ class Soak:
         self.injector.fired["upgrade"] += 1
         return "finish the upgrade"
 
-    def play(
-        self, steps: Sequence[Callable[[], str]], *, has_old_members: bool = False, fills_store: bool = False
-    ) -> None:
+    def play(self, steps: Sequence[Callable[[], str]], *, fills_store: bool = False) -> None:
         """Run a round with these faults, and check it."""
         self.rounds += 1
         randomness = random.Random(f"{self.seed} {self.rounds}")
@@ -193,7 +189,7 @@ class Soak:
             root.compact(revision)
             if fills_store:
                 revision = self.partial_faults.fill_history()
-        round_ = self.round = Round(self.cluster, self.rounds, revision, randomness, has_old_members)
+        round_ = self.round = Round(self.cluster, self.rounds, revision, randomness)
         with round_.running():
             round_.wait_for("writes")
             backup_at = randomness.randrange(len(steps))
@@ -296,9 +292,7 @@ class Soak:
 
 def soak(directory: Path, seed: int, minutes: float) -> None:
     """Run for at least so many minutes. Raises `AssertionError`."""
-    before = unpack(
-        (FOURTH, THIRD, SECOND, FIFTH, SIXTH, SEVENTH, EIGHTH, NINTH, TENTH)[seed % 9], directory / "before"
-    )
+    before = unpack(LAST, directory / "before")
     cluster = SoakCluster(directory, has_proxies=True)
     try:
         for node in cluster.nodes.values():

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 
 from coord.tools.certs.cluster_ca import new_ca
-from tests.integration.releases import NINTH, TENTH
+from tests.integration.releases import LAST
 from tests.kubernetes import guest as machine
 from tests.kubernetes import images, manual, pods, release
 from tests.kubernetes.release import KUBECTL
@@ -20,26 +20,12 @@ def former_chart() -> None:
     A release of that chart is upgraded and rolled back with its objects and a program's lock. That chart also runs the
     new image.
     """
-    _upgrade_from(TENTH)
-
-
-def older_chart() -> None:
-    """Upgrade from the chart before the last.
-
-    A release of that chart is upgraded and rolled back with its objects and a program's lock. That chart also runs the
-    new image.
-    """
-    _upgrade_from(NINTH)
-
-
-def _upgrade_from(commit: str) -> None:
-    """A release of an earlier chart is upgraded and rolled back. That chart also runs this image."""
 
     def kept() -> object:
         uids = sh(f"{KUBECTL} get statefulsets,services,pvc -o jsonpath={{..metadata.uid}}")
         return uids, release.secret("coord", "coord-ca"), release.secret("shop", "coord-shop")
 
-    image, source = images.build_old(commit)
+    image, source = images.build_old(LAST)
     release.start_anew()
     manual.run(f"helm install coord {source}/configs/chart -n coord -f values.yaml --set image={image}")
     release.start_program()
