@@ -21,6 +21,17 @@ SUBJECTS = "examples fastapi fences jobs metrics migrate queues testing tutorial
 TESTS = [f"tests/docs/test_{subject}.py" for subject in SUBJECTS.split()]
 """The tests that run a manual's Python programs."""
 FRAMEWORKS = "docs/frameworks.md"
+REWORDED: dict[str, str] = {}
+"""Each wording that the earlier manual or its tests expect, as it is written there, and today's wording.
+
+Only explanations belong here. Words that a manual tells scripts to look for must not change in coord."""
+
+
+def reword(path: Path) -> None:
+    content = path.read_bytes()
+    for old, new in REWORDED.items():
+        content = content.replace(old.encode(), new.encode())
+    path.write_bytes(content)
 
 
 def lay_out(directory: Path) -> None:
@@ -30,7 +41,12 @@ def lay_out(directory: Path) -> None:
     for name in ("build", "pyproject.toml", "src"):
         (directory / name).symlink_to(ROOT / name)
     archive = subprocess.check_output(["git", "-C", ROOT, "archive", LAST, "README.md", "docs", "examples", *TESTS])
+    if unused := [old for old in REWORDED if old.encode() not in archive]:
+        sys.exit(f"these entries of REWORDED apply to no earlier page or test, so fix or remove them: {unused}")
     subprocess.run(["tar", "-x", "-f", "-", "-C", directory], input=archive, check=True)
+    for name in subprocess.check_output(["tar", "-t", "-f", "-"], input=archive).decode().splitlines():
+        if (directory / name).is_file():
+            reword(directory / name)
 
 
 def add_later_recipes(page: Path) -> None:
