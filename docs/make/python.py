@@ -41,8 +41,8 @@ OPENING: Final = """# Python API
 *This page is made from the signatures and docstrings in `src/coord/` by `make docs`.*
 
 This page lists everything; [client.md](../client.md) explains the client by examples.
-[Every release 1.x keeps](../guarantees.md#what-later-releases-keep) the names on this page. Import them from `coord`, unless their
-section names another module.
+[Later releases keep](../guarantees.md#what-later-releases-keep) the names on this page. Import them from `coord`,
+unless their section names another module.
 
 `coord.connect` opens the async client, for Trio and asyncio; `coord.connect_sync` opens the blocking one. They share
 nearly all methods, and each is shown once, as the async client has it. With the blocking client leave out `async` and

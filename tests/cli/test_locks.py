@@ -55,10 +55,10 @@ def test_a_lock_of_etcd_is_listed_and_broken_only_after_a_yes(
         [lock] = json.loads(command("locks j -w json")[1])["locks"]
         assert (lock["name"], lock["holders"][0]["holder"]["name"]) == ("job", "agent/1")
         assert "held by agent/1 from 127.0.0.1:" in command("lease timetolive 7 --holder")[1]
-        status, plan = command("locks break job", b"n\n")
+        status, plan = command("locks break job", b"y\n")
         assert (status, plan.splitlines()[2:]) == (1, ["  its lock other", "  the key note"])
-        assert client.leases() == [7]
-        assert command("locks break job", b"y\n")[0] == 0
+        assert client.leases() == [7], "piped input is no answer"
+        assert command("locks break job --yes")[0] == 0
         assert client.leases() == []
 
 

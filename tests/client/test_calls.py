@@ -100,7 +100,7 @@ def test_leases_and_maintenance() -> None:
                     await gone(lease)
             assert (await client.lease_time_to_live(lease)).ttl_s == -1
             status = await client.status()
-            assert (status.version, status.db_size_quota, status.is_learner) == ("0.1.0", 100, False)
+            assert (status.version, status.db_size_quota, status.is_learner) == (coord.__version__, 100, False)
             assert (await client.status(ONE)).header.member_id == 7
             assert (await client.member_list()).members[0].name == "n1"
             assert (await client.hash_kv()).hash == 0xABCD

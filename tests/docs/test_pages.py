@@ -73,9 +73,6 @@ def test_a_release_is_told_from_a_measure() -> None:
 
 def test_releases_are_named_only_in_the_changelog_and_under_upgrades() -> None:
     named = {page: named_releases(page.read_text(encoding="utf-8")) for page in PAGES if page not in OF_UPGRADES}
-    # A guarantee that older clients break must say so where it is given.
-    # The promise of compatibility names its releases too.
-    assert named.pop(ROOT / "docs/guarantees.md") == ["0.7", "1.0", "0.10"]
     assert not {str(page.relative_to(ROOT)): found for page, found in named.items() if found}, "see docs/upgrades.md"
 
 

@@ -27,7 +27,8 @@ def confirm(line: Parsed, question: str, *, details: Iterable[str] = ()) -> None
     """Return if the command has `--yes`, or if the user answers yes. Raise `CommandError` otherwise.
 
     The lines in `details` are printed only if the question is actually asked. The answer is never read from a pipe or a
-    file, because redirected input is usually meant for something else, such as a `while read` loop in the calling script.
+    file, because redirected input is usually meant for something else, such as a `while read` loop in the calling
+    script.
     """
     if line.on("yes"):
         return

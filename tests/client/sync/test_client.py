@@ -78,7 +78,7 @@ def test_leases_and_maintenance() -> None:
         client.lease_revoke(lease)
         with pytest.raises(NotFound):
             client.lease_keep_alive_once(lease)
-        assert client.status().version == "0.1.0"
+        assert client.status().version == coord.__version__
         assert client.status(listener.endpoint).db_size == 10
         assert client.member_list().members[0].name == "n1"
         assert client.hash_kv(listener.endpoint).hash == 0xABCD

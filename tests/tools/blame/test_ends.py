@@ -7,7 +7,6 @@ from attrs import evolve
 
 from coord.client.admin import incidents
 from coord.client.admin.authors import Author
-from coord.client.admin.incidents import Evidence
 from coord.client.admin.locks import LeaseStatus
 from coord.client.admin.writes import Write, WrittenKey
 from coord.client.layout.job_status import JobStatus
@@ -390,19 +389,6 @@ def test_the_deletes_of_one_client_in_the_history_are_one_entry():
         store.delete(key, by=TOOL)
     (told,) = store.answer().incidents
     assert [(one.key, one.last_revision) for one in told.facts.losses] == [("a/x", 1), ("a/y", 3)]
-
-
-def test_the_summary_of_an_older_node_is_shown_as_it_is_and_without_its_advice_to_revert():
-    store = Store()
-    store.put(b"a/1", 1)
-    store.delete(b"a/1", by=TOOL)
-    evidence = [Evidence("n1", 1, event, "", 2, "1") for event in ("client.lock.deleted", "client.keys.deleted")]
-    sent = incidents.Incident("lock_lost", "", 1, 2, "Its words.", "Try 'coord revert'.", evidence)
-    older = incidents_of(incidents.IncidentsResponse(Header(1, 1, 1, 1), [sent], False, {}))
-    (told,) = store.answer(*older, about="lock").incidents
-    assert told.summary.endswith('deleted its key (revision 2). A node of an older release says: "Its words."')
-    assert told.advice == ""
-    assert [one.summary for one in Store().answer(*older, about="lock").incidents] == ["Its words."]
 
 
 def test_a_release_that_only_the_logs_still_have_is_a_change():

@@ -1,8 +1,8 @@
 """Errors for a write whose retry was refused, while its earlier attempt may have been applied (S19).
 
 Each is an `OutcomeUnknown`. The specific ones also inherit from the refusal's own class, so that a handler for
-that class catches them. They are defined statically, because another process could not unpickle a class that was created
-at run time.
+that class catches them. They are defined statically, because another process could not unpickle a class that was
+created at run time.
 """
 
 from __future__ import annotations

@@ -95,15 +95,9 @@ def test_put_takes_standard_input_or_an_argument(team):
     assert team.queue.counts().delayed == 1
 
 
-def test_put_is_still_short_for_put_back(team):
-    for line in ("p QUEUE --all", "pu QUEUE {}", "put QUEUE --all", "put QUEUE {}", "put- QUEUE {}"):
-        team.queue.put(b"failed")
-        with team.client.session() as session, suppress(KeyError), team.queue.claim(session, attempts=1):
-            raise KeyError
-        assert "put back: 1" in team.say(line.format(team.queue.list_set_aside()[0].id))
-        assert team.queue.get(WAIT_S) == b"failed"
-    assert "pass it on standard input" in team.say("put QUEUE 0123456789abcdef", status=1)
-    assert "has no items that were set aside" in team.say("s QUEUE")
+def test_an_item_that_looks_like_an_id_is_queued(team):
+    assert team.say("put QUEUE 4000123412341234") == "OK\n"
+    assert team.queue.get(timeout=WAIT_S) == b"4000123412341234"
 
 
 @pytest.mark.parametrize(
@@ -114,7 +108,7 @@ def test_put_is_still_short_for_put_back(team):
         ("put QUEUE", "standard input is empty", 128),
         ("put QUEUE a b", "put quotes around", 128),
         ("put QUEUE a --delay 31d", "30 days", 128),
-        ("put QUEUE --all --delay 1s", "--delay cannot be used with put-back", 128),
+        ("put QUEUE --all", "unknown flag", 128),
         ("work QUEUE", "one queue name, followed by -- and the command", 128),
         ("work QUEUE more -- true", "one queue name, followed by -- and the command", 128),
         ("work QUEUE -- no-such-command", "not found in $PATH", 1),

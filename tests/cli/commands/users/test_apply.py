@@ -15,7 +15,7 @@ from bench.launcher import free_port
 from coord.cli.commands.users import apply as command
 from coord.client.connection.profile import Profile, read_profile, render_profile
 from coord.client.sync.client import BlockingClient
-from coord.errors import InvalidArgument, PermissionDenied, Unavailable, Unimplemented
+from coord.errors import InvalidArgument, PermissionDenied, Unavailable
 from coord.tools.profile_file import update_profile
 from coord.tools.users import state
 from tests.cli.commands.users.test_profile import PATIENT
@@ -259,16 +259,10 @@ def test_a_run_that_ends_after_any_change_is_finished_by_the_same_line(tmp_path,
         operator.run("get", "a")
 
 
-def test_an_old_node_and_a_wrong_line_are_named(root, monkeypatch):
-    def refuse(*_):
-        raise Unimplemented("unknown method")
-
+def test_a_missing_file_is_named(root):
     root.run("apply", status=128)
     root.run("apply", "missing.toml", status=1)
     assert "missing.toml: No such file" in root.errors
-    monkeypatch.setattr(BlockingClient, "quota_list", refuse)
-    root.apply(SHOP, status=1)
-    assert "needs coord 0.6 or later, but the node runs an older release" in root.errors
 
 
 def test_only_root_sees_the_hash_of_a_password(host, root):
