@@ -14,12 +14,12 @@ from coord.tools.errors import CommandError
 Capture = pytest.CaptureFixture[str]
 
 
-def ask(typed: bytes, *words: str, is_terminal: bool = True, takes_pipe: bool = False) -> None:
+def ask(typed: bytes, *words: str, is_terminal: bool = True) -> None:
     stdin = io.TextIOWrapper(io.BytesIO(typed), "utf-8")
     stdin.isatty = lambda: is_terminal
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr("sys.stdin", stdin)
-        confirm(parse(words, [Flag("yes", "Do not ask.")]), "Go on?", details=["a key"], takes_pipe=takes_pipe)
+        confirm(parse(words, [Flag("yes", "Do not ask.")]), "Go on?", details=["a key"])
 
 
 @pytest.mark.parametrize("typed", [b"y\n", b" YES \r\n", b"y"])
@@ -53,9 +53,7 @@ def test_the_plan_and_the_question_leave_their_buffers(monkeypatch: pytest.Monke
     assert [screen.getvalue() for screen in screens.values()] == [b"the plan\n", b"a key\nGo on? [y/N] "]
 
 
-def test_a_pipe_answers_only_a_command_that_takes_one(capsys: Capture) -> None:
+def test_a_pipe_is_no_answer(capsys: Capture) -> None:
     with pytest.raises(CommandError, match="nothing was changed"):
         ask(b"y\n", is_terminal=False)
     assert capsys.readouterr().err == ""
-    ask(b"y\n", is_terminal=False, takes_pipe=True)
-    assert capsys.readouterr().err == "a key\nGo on? [y/N]\n"

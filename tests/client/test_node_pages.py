@@ -12,7 +12,7 @@ import trio.testing
 from coord import Client
 from coord.client.pages import Cursor, read_async
 from coord.client.responses import RangeResponse
-from coord.errors import InvalidArgument, PermissionDenied
+from coord.errors import InvalidArgument, PermissionDenied, Unimplemented
 from coord.mvcc.reads.ranges import RangeReader
 from coord.node.dispatch import Dispatcher
 from coord.node.node import Node
@@ -84,14 +84,15 @@ def test_no_page_scans_the_keys_behind_it(monkeypatch: pytest.MonkeyPatch) -> No
     with_keys(scenario)
 
 
-def test_a_node_without_pages_is_read_by_ranges(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_call_that_a_node_lacks_fails_with_the_error_of_that_node(monkeypatch: pytest.MonkeyPatch) -> None:
     dispatch = Dispatcher.dispatch
 
     def older(self: Dispatcher, sink: Any, request_id: int, method: int, *rest: Any) -> None:
         dispatch(self, sink, request_id, 99 if method == Method.RANGE_PAGE else method, *rest)
 
     async def scenario(client: Client) -> None:
-        assert [kv.key async for kv in client.range("k", prefix=True, page=9)] == KEYS
+        with pytest.raises(Unimplemented, match=r"^unknown method 99$"):
+            await anext(aiter(client.range("k", prefix=True, page=9)))
 
     monkeypatch.setattr(Dispatcher, "dispatch", older)
     with_keys(scenario)

@@ -5,7 +5,6 @@ from types import SimpleNamespace
 
 import pytest
 
-from coord.cli.commands.hosts.upgrade import large_values
 from coord.cli.commands.users import cert_keys
 from coord.cli.main import main
 from coord.errors import FailedPrecondition, Kind
@@ -97,12 +96,6 @@ def test_a_member_that_stands_in_the_way_of_cert_require(monkeypatch, is_down, a
     with pytest.raises(CommandError) as refused:
         cert_keys._ask(None, SimpleNamespace(name="n2", key=b"key", client_urls=()))
     assert advice in refused.value.hint
-
-
-def test_large_values_are_saved_before_they_are_deleted(monkeypatch):
-    monkeypatch.setattr(large_values, "fetch", lambda *_, **__: iter(()))
-    monkeypatch.setattr(large_values, "scan_snapshot", lambda _, __, found: found._add("big"))
-    assert large_values.find_large_values(None, "0.2").remedy.startswith("save a backup")
 
 
 def test_a_lease_that_the_target_refuses_is_revoked_only_after_its_owner_has_stopped(monkeypatch):

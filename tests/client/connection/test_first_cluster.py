@@ -99,7 +99,7 @@ def test_a_late_answer_of_another_cluster_to_a_login_changes_nothing(error: ApiE
 
 
 def a_hello(cluster_id: int, **fields: Any) -> protocol.ServerHello:
-    hello = protocol.decode_message(encode([0, 1, cluster_id, 7, "n1", "0.1.0", 1536 * 1024, 128, 1024]))
+    hello = protocol.decode_message(encode([0, 1, cluster_id, 7, "n1", "2.0.0", 1536 * 1024, 128, 1024]))
     return evolve(hello, **fields)
 
 
@@ -109,9 +109,9 @@ def test_what_the_hellos_of_another_cluster_have_said_is_forgotten() -> None:
     right = a_hello(2, choices=((8, 1),), first_revision=10)
     for hello in (right, a_hello(1, choices=((2, 5), (9, 5)), first_revision=99), a_hello(0)):
         assert not core.follow(hello)
-    assert (core.cluster_id, core.own_cluster_id, core.has_pages) == (1, 0, True)
+    assert (core.cluster_id, core.own_cluster_id) == (1, 0)
     core.admitted(right)
-    assert (core.own_cluster_id, core.choices, core.first_revision, core.has_pages) == (2, {8: 1}, 10, False)
+    assert (core.own_cluster_id, core.choices, core.first_revision) == (2, {8: 1}, 10)
 
 
 def test_health_names_a_cluster_that_refuses_the_login_and_a_lock_waits_for_it() -> None:

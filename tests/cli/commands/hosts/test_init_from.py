@@ -233,4 +233,3 @@ def test_a_recovery_without_flags_still_takes_the_directory_of_serve(
     else:
         monkeypatch.setenv(way, "data" if way == "COORD_DATA_DIR" else "etc/coord/coord.toml")
     assert (main(["recover", "--yes"]), calls) == (0, [])
-    assert "lost" not in Path("etc/coord/setup.json").read_text(), "release 0.4 must read this file"

@@ -297,7 +297,8 @@ def test_a_ca_of_trustme_can_sign(directory: Path) -> None:
 
 @pytest.mark.parametrize("found", [None, SimpleNamespace(__version__="41.0.7")])
 def test_without_cryptography_the_error_says_how_to_install_it(monkeypatch: pytest.MonkeyPatch, found: object) -> None:
-    [needed] = tomllib.loads((SOURCE.parent / "pyproject.toml").read_text())["project"]["optional-dependencies"]["tls"]
+    dependencies = tomllib.loads((SOURCE.parent / "pyproject.toml").read_text())["project"]["dependencies"]
+    [needed] = [one for one in dependencies if one.startswith("cryptography")]
     for name in [name for name in sys.modules if name.startswith("coord.tools.certs")]:
         monkeypatch.delitem(sys.modules, name)
     monkeypatch.setitem(sys.modules, "cryptography", found)
