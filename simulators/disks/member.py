@@ -17,7 +17,7 @@ from coord.node.identity.hello_check import LocalView, Responder, boot_id_of, ch
 from coord.protocol.entries import Member as Row
 from coord.protocol.peer.hello import Hello, Refusal, RefusalCode
 from coord.protocol.peer.rollback_evidence import EntryId, RollbackEvidence
-from coord.protocol.release import FIRST
+from coord.protocol.release import OWN
 from coord.raft.log import RaftLog
 from coord.raft.options import RaftOptions
 from coord.raft.state import State
@@ -279,7 +279,7 @@ def _local_view(member: Member, fault: Fault) -> LocalView:
         rolled_back={other: tuple(under for one, under in disk.rolled_back if one == other) for other in IDS},
         went_on_without=_log_of(disk).went_on_without,
         cluster_version=1,
-        release=FIRST,
+        release=OWN,
         has_majority_without=lambda other: 2 * len((seen.rolled_back | {other}) & voters) < len(voters),
         counts_rolled_back=member.counts_rolled_back,
         applied_index=disk.commit,

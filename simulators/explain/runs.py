@@ -40,6 +40,7 @@ from simulators.nodes.lasting_faults import LASTING_FAULTS, Degradation, Lasting
 from simulators.nodes.plan import Plan
 from simulators.nodes.probes import is_ready
 from simulators.nodes.restores import Disaster, back_up
+from simulators.nodes.versions import invented_version
 from simulators.nodes.workload import Workload
 
 
@@ -51,7 +52,7 @@ def play(seed: int, fault: str = "") -> Run:
     scene = SCENES[seed % len(SCENES)]
     recorder = Recorder()
     plan.options |= SMALL_QUOTA if scene is dropped_history else {}
-    with recorder.hosts():
+    with recorder.hosts(), invented_version():
         return run_seeded(seed, lambda: _play(plan, scene, recorder))
 
 

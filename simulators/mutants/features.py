@@ -81,7 +81,7 @@ MUTANTS: Final = (
         ),
         SEEDS_MAX,
         finds="(S36)",
-        setting="releases",
+        setting="releases next",
     ),
     Mutant(
         "finish an import after a restore to a moment before it",
@@ -288,15 +288,19 @@ MUTANTS: Final = (
 
 
 def hunt(seed: int, setting: str) -> SeedResult:
-    """Run one short seed with the features that `setting` names, and few other clients and faults."""
+    """Run one short seed with the features that `setting` names, and few other clients and faults.
+
+    The word "next" lets the cluster version rise to the invented one.
+    """
     from simulators.nodes.plan import Plan
     from simulators.nodes.restores import RestoreMethod
     from simulators.nodes.sim import run
+    from simulators.nodes.versions import NEXT
 
     plan = Plan.plain(seed)
-    plan.features = tuple(setting.split())
+    plan.features = tuple(word for word in setting.split() if word != "next")
     plan.restore_method = RestoreMethod.REVISION
-    plan.version = 2
+    plan.version = NEXT if "next" in setting.split() else 2
     plan.size = 3
     plan.seconds = 8.0
     plan.workers = 1

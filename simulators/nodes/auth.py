@@ -16,7 +16,7 @@ import trio
 from coord.errors import ApiError
 from coord.mvcc.auth.store import ROOT, AuthStore
 from coord.protocol.features import OLDEST, USERS
-from coord.protocol.ops import Method, OldPassword, Op
+from coord.protocol.ops import OldPassword, Op
 from coord.testing.cluster import Cluster
 from coord.testing.sim.connection import ConnectionLost
 from coord.types import PermissionType
@@ -54,14 +54,14 @@ async def manage_users(caller: Caller, etcd: Caller, cluster: Cluster, version: 
         if keeps_auth or trio.current_time() < removes_at:
             step = next(_setup_steps(machine.auth, world, randomness), None)
             if version and not USERS.is_on(machine.version):
-                await operator.request(Method.CLUSTER_VERSION, version)
+                await operator.set_version(version)
                 continue
             if step is None:
                 step = _change(machine.auth, world, randomness)
                 await trio.sleep(randomness.uniform(0.0, 0.4))
         elif (step := next(_teardown_steps(machine.auth), None)) is None:
             if version:
-                await operator.request(Method.CLUSTER_VERSION, OLDEST)
+                await operator.set_version(OLDEST)
             await trio.sleep(randomness.uniform(0.2, 3))
             removes_at = trio.current_time() + randomness.uniform(2, 10)
             continue

@@ -12,7 +12,6 @@ from coord.mvcc.auth.store import AuthStore
 from coord.mvcc.machine import StateMachine
 from coord.protocol.features import OLDEST
 from coord.protocol.ops import Op
-from coord.protocol.release import OWN
 from coord.testing.cluster import Cluster, State
 from coord.testing.deterministic import fork
 from simulators.model.replay import Replay
@@ -34,7 +33,7 @@ async def converge(cluster: Cluster, world: World) -> list[str]:
     for name in cluster.in_state(State.PAUSED):
         cluster.resume(name)
     for name in cluster.in_state(State.DOWN):
-        cluster.members[name].host.release = OWN
+        cluster.members[name].host.release = cluster.release
         await cluster.start(name)
     await upgrade_outdated(cluster)
     with trio.move_on_after(RECOVERY_TIMEOUT_S):
@@ -76,9 +75,9 @@ async def upgrade_outdated(cluster: Cluster, *, but: Collection[str] = ()) -> No
 
 
 async def upgrade(cluster: Cluster, name: str) -> None:
-    """Restart a member with this release."""
+    """Restart a member with the newer release."""
     await cluster.kill(name)
-    cluster.members[name].host.release = OWN
+    cluster.members[name].host.release = cluster.release
     await cluster.start(name)
 
 

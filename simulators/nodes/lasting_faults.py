@@ -12,9 +12,7 @@ import trio
 from attrs import define, field, frozen
 
 from coord.errors import ApiError
-from coord.protocol.features import NEWEST
 from coord.protocol.ops import Method, Op
-from coord.protocol.release import OWN
 from coord.testing.cluster import Cluster
 from simulators.checks.progress import DEAD_TTL, LEADER, NEAR, TTL, ProgressChecker
 from simulators.nodes.convergence import upgrade_outdated
@@ -194,9 +192,9 @@ async def _rolling_upgrade(run: Degradation) -> None:
         if all(is_ready(member.node) for member in cluster.processes):
             run.victims.append(name := run.victims.pop(0))
             await cluster.stop(name)
-            cluster.members[name].host.release = OWN
+            cluster.members[name].host.release = cluster.release
             await cluster.start(name)
-            await run.operator.request(Method.CLUSTER_VERSION, NEWEST)
+            await run.operator.request(Method.CLUSTER_VERSION, cluster.release.knows)
 
 
 async def _bulk_writes(run: Degradation) -> None:

@@ -10,7 +10,6 @@ import trio
 
 from coord.errors import ApiError
 from coord.protocol.ops import Method
-from coord.protocol.release import OWN
 from coord.testing.cluster import Cluster, State
 from coord.testing.sim.connection import ConnectionLost
 from coord.testing.sim.node import peer_url
@@ -39,8 +38,8 @@ async def _lose_disk(nemesis: Nemesis) -> None:
         await cluster.kill(name)
         first = member.host.image()
         await cluster.wipe(name)
-        # Older releases lack the setting.
-        member.host.release = OWN
+        # The others may refuse the older release.
+        member.host.release = cluster.release
         for _ in range(randomness.choice((0, 0, 1, 2))):
             mishap = randomness.choice(("crash", "second loss", "return"))
             await _run_for(cluster, name, randomness.uniform(0.0, 3.0))
@@ -62,7 +61,7 @@ async def _lose_disk(nemesis: Nemesis) -> None:
 
 
 async def _upgrade_until(nemesis: Nemesis, has_rejoined: trio.Event) -> None:
-    """Upgrade the other members while the wait lasts. A leader with an older release replaces nobody."""
+    """Upgrade the other members while the wait lasts. One whose release is refused is missing from the quorum."""
     cluster = nemesis.cluster
     while True:
         with trio.move_on_after(_PATIENCE_S):
@@ -70,7 +69,7 @@ async def _upgrade_until(nemesis: Nemesis, has_rejoined: trio.Event) -> None:
             return
         for name in cluster.names:
             member = cluster.members[name]
-            if member.host.release is not OWN and member.state is State.UP and name not in nemesis.busy:
+            if member.host.release is not cluster.release and member.state is State.UP and name not in nemesis.busy:
                 await nemesis.while_busy(name, partial(upgrade, cluster, name))
 
 

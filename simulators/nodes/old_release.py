@@ -1,7 +1,7 @@
 """Checks a run against the real state machines of the releases since 0.2 (S15, S39).
 
-A simulated member of an older release is today's code with a limit on what it knows, so it cannot show that apply has
-changed. Here a process with the old source replays the ledger, as long as the cluster version allows such a member.
+Old logs must replay to the same result, but all simulated members run today's code, so they cannot show that apply has
+changed. Here a process with the old source replays the ledger, as long as it knows the cluster version.
 Its rows and records must be those in the members' stores, byte for byte, and its answers those of the model.
 The rows of clients contain the errors kept for retries, so an error that apply gives in these runs must keep its text.
 """
@@ -27,9 +27,7 @@ from attrs import define, field
 from coord.codec import decode
 from coord.errors import AnswerGone
 from coord.mvcc import quotas
-from coord.mvcc.backend import Table
 from coord.mvcc.sessions import leases
-from coord.protocol.features import USERS
 from coord.protocol.release import known_by
 from coord.testing.checks.ledger import Ledger
 from coord.testing.cluster import Cluster
@@ -116,8 +114,6 @@ class OldRelease:
             if index in rows:
                 self.compared += 1
                 for table, own in state.rows.items():
-                    if table is Table.AUTH and not USERS.is_on(played.versions[index]):
-                        continue  # a snapshot of that version lacks what deleted users have left
                     if own != (theirs := rows[index].get(table.value, {})):
                         yield f"{name} has the {table} {own!r:.300} at entry {index}, release {release} {theirs!r:.300}"
                 if not state.records.items() <= records.items():

@@ -14,11 +14,13 @@ from attrs import define
 
 from coord.errors import ApiError, DataDirError
 from coord.protocol.entries import Member
+from coord.protocol.features import OLDEST_PEER
 from coord.protocol.ops import Method
-from coord.protocol.release import OWN, Release
+from coord.protocol.release import Release
 from coord.testing.cluster import Cluster, State
 from coord.testing.sim.connection import ConnectionLost
 from coord.testing.sim.node import peer_url
+from simulators.nodes.versions import propose_old_version
 
 REQUEST_TIMEOUT_S: Final = 3.0
 PAUSE_S: Final = 0.25
@@ -76,7 +78,9 @@ class Operator:
         self.cluster.retire(name)
         return True
 
-    async def add(self, name: str, *, is_learner: bool = False, must: bool = False, release: Release = OWN) -> bool:
+    async def add(
+        self, name: str, *, is_learner: bool = False, must: bool = False, release: Release | None = None
+    ) -> bool:
         """Add a member, start it on an empty disk, and wait until it is a voter or learner. Return True if it is."""
         while (member := await self.find(name)) is None:
             if await self.request(Method.MEMBER_ADD, [_with_tls(name)], is_learner) is None:
@@ -87,7 +91,7 @@ class Operator:
                         return False
                 await trio.sleep(PAUSE_S)
         self.cluster.add(name)
-        self.cluster.members[name].host.release = release
+        self.cluster.members[name].host.release = release or self.cluster.release
         await self.start(name)
         while member is not None and (member.incarnation == 0 or (member.is_learner and not is_learner)):
             if self.gives_up():
@@ -113,8 +117,17 @@ class Operator:
                 return
             except DataDirError as error:
                 self.cluster.trace("operator", refused_start=name, error=str(error))
-                self.cluster.members[name].host.release = OWN
+                self.cluster.members[name].host.release = self.cluster.release
                 await trio.sleep(1.0)
+
+    async def set_version(self, version: int) -> None:
+        """Ask for a cluster version once. If this release does not set it, the leader acts as one of 1.0 would."""
+        if version >= OLDEST_PEER:
+            await self.request(Method.CLUSTER_VERSION, version)
+            return
+        if (leader := self.cluster.leader_now()) is not None:
+            propose_old_version(self.cluster.node(leader), version)
+        await trio.sleep(0.02)
 
     async def move(self, name: str | None) -> None:
         """Transfer the leadership once, to a member or to the leader's choice."""

@@ -7,12 +7,13 @@ from typing import Any, Final
 
 from attrs import define
 
-from coord.protocol.features import NEWEST, USERS
+from coord.protocol.features import USERS
 from simulators.nodes.faults import FAULTS, PARTIAL_FAULTS, Fault
 from simulators.nodes.lasting_faults import ALL_STARVE, LASTING_FAULTS, LONG_ROUND_TRIPS
 from simulators.nodes.lost_disks import LOSSES
 from simulators.nodes.operator_faults import CHANGES
 from simulators.nodes.restores import RestoreMethod
+from simulators.nodes.versions import NEXT
 
 EVERYTHING: Final[dict[str, Fault]] = {**FAULTS, **CHANGES, **PARTIAL_FAULTS, **LOSSES}
 ALONE: Final = ("kill", "crash", "blackout", "pause", "slow disk", "fail disk", "stop", "grow", "silence", "starve")
@@ -51,7 +52,7 @@ class Plan:
     features: tuple[str, ...] = ()
     restore_method: RestoreMethod = RestoreMethod.BACKUP
     """For the feature "restore"."""
-    version: int = NEWEST
+    version: int = NEXT
     """For the feature "releases": the highest cluster version that the operator asks for."""
     lasting_fault: str = ""
     """It comes after all other faults, and progress is checked meanwhile."""
@@ -100,7 +101,7 @@ class Plan:
         partial = [name for name in PARTIAL_FAULTS if randomness.random() < 0.5]
         plan.faults += tuple(name for name in partial if plan.size > 1 or name in ALONE)
         plan.restore_method = randomness.choice(tuple(RestoreMethod))
-        plan.version = randomness.randint(USERS.since, NEWEST)
+        plan.version = randomness.randint(USERS.since, NEXT)
         if plan.size > 1 and randomness.random() < 0.6:
             plan.faults += tuple(LOSSES)
         # The features bring clients of their own.
@@ -111,7 +112,7 @@ class Plan:
         plan.features += ("copies",) * (seed % 4 in (0, 2) and "locks" in plan.features)
         plan.features += ("counters",) * (bool(plan.features) and seed % 4 in (0, 3))
         if ("copies" in plan.features and seed % 8 != 4) or seed % 8 == 3:
-            plan.version = NEWEST
+            plan.version = NEXT
         return plan
 
     @staticmethod

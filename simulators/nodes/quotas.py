@@ -14,7 +14,7 @@ from coord.errors import CoordError
 from coord.mvcc.auth.store import ROOT
 from coord.mvcc.machine import StateMachine
 from coord.protocol.features import QUOTAS
-from coord.protocol.ops import Method, Op
+from coord.protocol.ops import Op
 from coord.testing.cluster import Cluster, State
 from simulators.model.quotas import use_of
 from simulators.nodes.auth import ROOT_PASSWORD
@@ -48,7 +48,7 @@ async def change_quotas(caller: Caller, cluster: Cluster) -> None:
         await trio.sleep(randomness.uniform(0.02, 0.5))
         leader = cluster.leader_now()
         if leader is not None and not QUOTAS.is_on(cluster.node(leader).machine.version) and randomness.random() < 0.2:
-            await operator.request(Method.CLUSTER_VERSION, QUOTAS.since)
+            await operator.set_version(QUOTAS.since)
         limits = [randomness.choice(some) for some in ((0, 0, 30, 150, 1000), (0, 0, 1, 5, 25))]
         await caller.write(
             Op.QUOTA_SET, [randomness.choice(_PREFIXES), *limits], exactly_once=randomness.random() < 0.5

@@ -1,24 +1,20 @@
 """Members of several releases in one simulated cluster.
 
-They are replaced one by one, up and down, while an operator raises and lowers the cluster version. An older release is
-this one, limited to what that release sends, writes and reads. `old_release` checks what this cannot show.
+They are replaced one by one, up and down, while an operator raises and lowers the cluster version. Both releases are
+today's code, and the newer one knows an invented version (`versions`). The log also gets the low versions that only
+earlier leaders propose, and `old_release` compares their effect with the real code of their time.
 """
 
 from __future__ import annotations
 
 from functools import partial
-from typing import Final
 
 from coord.errors import DataDirError
 from coord.protocol.features import NEWEST, OLDEST
-from coord.protocol.features import RELEASES as NAMES
-from coord.protocol.ops import Method
-from coord.protocol.release import OWN, Release
 from simulators.nodes.convergence import upgrade_outdated
 from simulators.nodes.faults import Fault, Nemesis
 from simulators.nodes.operator_faults import GROWN_MAX, operator_of
-
-OLDER: Final = tuple(Release(name, version) for version, name in NAMES.items() if version < NEWEST)
+from simulators.nodes.versions import NEWER, NEXT, OLDER
 
 
 async def _other_release(nemesis: Nemesis) -> None:
@@ -34,12 +30,12 @@ async def _other_release(nemesis: Nemesis) -> None:
             await cluster.stop(name)
         else:
             await cluster.kill(name, power=nemesis.randomness.random() < 0.5)
-        host.release = nemesis.randomness.choice(OLDER) if host.release is OWN else OWN
+        host.release = OLDER if host.release is NEWER else NEWER
         try:
             await cluster.start(name)
         except DataDirError as error:
             cluster.trace("refused start", member=name, error=str(error))
-            host.release = OWN
+            host.release = NEWER
             await cluster.start(name)
 
     await nemesis.while_busy(name, body)
@@ -53,7 +49,7 @@ async def _add_older(nemesis: Nemesis) -> None:
     name = cluster.new_name()
 
     async def body() -> None:
-        await operator_of(nemesis).add(name, release=nemesis.randomness.choice(OLDER))
+        await operator_of(nemesis).add(name, release=OLDER)
 
     await nemesis.while_busy(name, body)
     nemesis.is_changing = False
@@ -61,8 +57,9 @@ async def _add_older(nemesis: Nemesis) -> None:
 
 async def _change_version(nemesis: Nemesis, highest: int) -> None:
     """Finish the upgrade, or go back."""
-    version = nemesis.randomness.choice((*range(OLDEST, highest + 1), highest))
-    await operator_of(nemesis).request(Method.CLUSTER_VERSION, version)
+    # Only the step between the last two versions can shut out a member, so it is drawn more often.
+    often = (NEWEST, NEXT) * 4 if highest == NEXT else (highest,)
+    await operator_of(nemesis).set_version(nemesis.randomness.choice((*range(OLDEST, highest + 1), *often)))
     await upgrade_outdated(nemesis.cluster, but=nemesis.busy)
 
 

@@ -22,7 +22,6 @@ from coord.mvcc.revisions.restore import JUMP
 from coord.node.successors.succession import ClusterStopped
 from coord.protocol.entries import decode_entry
 from coord.protocol.ops import EntryKind, Method
-from coord.protocol.release import OWN
 from coord.store.offline import replay as archives
 from coord.store.offline.policy import Policy
 from coord.store.offline.reader import open_member
@@ -251,7 +250,7 @@ class Disaster:
         others = [member for member in cluster.members.values() if member.name != first and not member.is_wiped]
         old = [member.host.image() for member in others if member.host.store.applied_index]
         for member in cluster.members.values():
-            member.host.release = OWN
+            member.host.release = cluster.release
             member.is_wiped = False
             member.disks_before_rollback = []
             if member.name != first:

@@ -51,6 +51,7 @@ from simulators.nodes.slices import small_slices, small_thresholds, timed_slices
 from simulators.nodes.starts import run_starts
 from simulators.nodes.successors import run_successors
 from simulators.nodes.verify import Lifetime, check_lifetime, check_monotonic, split
+from simulators.nodes.versions import NEWER, NEXT, invented_version
 from simulators.nodes.workload import Workload
 from simulators.seeds import Report as AnyReport
 from simulators.seeds import Show, play
@@ -102,6 +103,8 @@ def run(seed: int, show: Callable[[str], None] | None = None, plan: Plan | None 
     with ExitStack() as scaled:
         if "quotas" in plan.features:
             scaled.enter_context(small_quotas(random.Random(seed)))
+        if "releases" in plan.features:
+            scaled.enter_context(invented_version())
         if "copies" in plan.features and seed % 3 == 0:
             scaled.enter_context(full_lease_rows())
         if "slices" in plan.features or plan.slice_s:
@@ -121,6 +124,8 @@ def run_mixed(seed: int, show: Callable[[str], None] | None = None) -> Report:
     # There are few other faults, so that releases change often.
     plan.features = tuple(dict.fromkeys((*plan.features, "releases", "counters")))
     plan.faults = plan.faults[:3]
+    if seed % 2:
+        plan.version = NEXT
     return run(seed, show, plan)
 
 
@@ -203,7 +208,9 @@ def options_of(plan: Plan) -> dict[str, Any]:
     options: dict[str, Any] = {"founds_newest": False, **plan.options}
     if "restore" in plan.features:
         options["archive"] = ARCHIVE
-    if plan.features and "releases" not in plan.features:
+    if "releases" in plan.features:
+        options["release"] = NEWER
+    elif plan.features:
         options["founds_newest"] = True
     if LOSSES.keys() & plan.faults:
         options["auto_rejoin"] = True

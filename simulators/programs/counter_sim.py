@@ -32,7 +32,6 @@ from coord.client.recipes.views.prefix.aio import View
 from coord.client.updates.increments import IncrementState
 from coord.errors import Compacted, ConnectionFailed, CoordError, DeadlineExceeded, OutcomeUnknown, Unavailable
 from coord.protocol.features import ADDS
-from coord.protocol.ops import Method
 from coord.testing.checks.history import History
 from coord.testing.cluster import Cluster, open_cluster
 from coord.testing.deterministic import Trace, fork, run_traced
@@ -112,7 +111,7 @@ class Programs:
         """Upgrade the cluster to the version from which it adds, and sometimes roll that back."""
         operator = Operator(self.cluster, randomness, gives_up=lambda: False)
         while trio.current_time() < self.ends_at:
-            await operator.request(Method.CLUSTER_VERSION, ADDS.since - (randomness.random() < 0.3))
+            await operator.set_version(ADDS.since - (randomness.random() < 0.3))
             await trio.sleep(randomness.uniform(0.2, 1.5))
 
     async def lose_events(self, randomness: random.Random) -> None:

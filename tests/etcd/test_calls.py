@@ -16,6 +16,7 @@ from coord.limits import KIB, TXN_DEPTH_MAX
 from coord.node.node import Node
 from coord.protocol.ops import Method, Op
 from coord.testing.sim.node import SimClient, SimHost, SimSettings
+from simulators.nodes.versions import set_old_version
 from tests.node.cluster_rig import ClusterRig, play_on_cluster, until
 from tests.node.conftest import play
 from tests.transport.http2.helpers import prefixed
@@ -332,7 +333,7 @@ def test_peer_urls_are_listed_as_they_were_given_and_dialed_in_their_plain_form(
     async def scenario(cluster: ClusterRig) -> None:
         node = cluster.nodes[cluster.followers()[0]]
         client = GrpcClient(node)
-        await cluster.client(await cluster.leader()).request(Method.CLUSTER_VERSION, [3])
+        await cluster.client(await cluster.leader()).request(Method.CLUSTER_VERSION, [0])
         _, (member, _, urls, *_), _ = await ask(client, "Cluster/MemberAdd", ["https://New:1"], True)
         assert urls == ["https://New:1"]
         taken = ("9", "etcdserver: Peer URLs already exists")
@@ -345,7 +346,7 @@ def test_peer_urls_are_listed_as_they_were_given_and_dialed_in_their_plain_form(
         # Release 0.2 has no such field, neither in rows nor in entries.
         await cluster.client(await cluster.leader()).request(Method.MEMBER_REMOVE, [[member]])
         await ask(client, "Cluster/MemberUpdate", node.member_id, [f"https://{node.name}:7380"])
-        await cluster.client(await cluster.leader()).request(Method.CLUSTER_VERSION, [2])
+        await set_old_version(cluster.nodes[await cluster.leader()], 2)
         await until(lambda: node.service.cluster_version == 2)
         assert not node.machine.members[node.member_id].given_urls
         await ask(client, "Cluster/MemberAdd", ["https://late:1"], True)

@@ -18,6 +18,7 @@ from coord.protocol.invites import Token, claim_hash
 from coord.protocol.ops import Method, Op
 from coord.protocol.peer.messages import Call
 from coord.testing.sim.node import SimClient, peer_url
+from simulators.nodes.versions import set_old_version
 from tests.node.cluster_rig import NAMES, play_on_cluster, until
 from tests.node.test_users import NEW, secure
 
@@ -266,7 +267,7 @@ def test_a_missing_key_is_set_at_cluster_version_3_too():
     async def scenario(cluster):
         await found(cluster, ("n1",))
         node = cluster.nodes["n1"]
-        await root(node).request(Method.CLUSTER_VERSION, [3])
+        await set_old_version(node, 3)
         node.machine.auth.set_token_key(b"")
         await until(lambda: node.machine.auth.token_key)
         assert (node.machine.version, (await log_in(node)).count(".")) == (3, 1)

@@ -422,9 +422,7 @@ def test_all_members_authorize_alike_and_forward_the_user() -> None:
             await ann.put(b"secret", b"x")
         await cluster.agree()
         assert len({node.machine.auth.copy() for node in cluster.nodes.values()}) == 1
-        with pytest.raises(
-            FailedPrecondition, match="would give every client full access: only if you accept that, take a backup"
-        ):
+        with pytest.raises(FailedPrecondition, match="sets no version below 7"):
             await root.request(Method.CLUSTER_VERSION, [1])
 
     play_on_cluster(scenario, options=NEW)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+from contextlib import nullcontext
 from typing import Any
 
 import pytest
@@ -14,6 +15,7 @@ from coord.codec import decode, encode
 from coord.errors import DecodeError
 from coord.limits import PEER_FRAME_BYTES_MAX
 from coord.protocol.entries import Member
+from coord.protocol.peer.checksum import encode_with_checksum
 from coord.protocol.peer.frames import decode_frame, encode_frame
 from coord.protocol.peer.hello import (
     Claimant,
@@ -55,6 +57,7 @@ from coord.protocol.peer.snapshot import (
     decode_snapshot_frame,
     encode_snapshot_frame,
 )
+from coord.protocol.release import FIRST, Release
 
 from .cddl import Schema
 
@@ -129,12 +132,17 @@ def test_entries_keep_index_term_and_bytes(previous: int, term: int, items: list
     assert decode_frame(encode_frame([message])) == [message]
 
 
-def test_the_log_evidence_of_release_0_2_is_decoded() -> None:
-    sent = decode(encode_hello(HELLO))[:18]
+def test_a_hello_with_the_short_evidence_of_release_0_2_decodes_and_names_its_release() -> None:
+    old = evolve(HELLO, release=Release("0.2.0", 2))
+    sent = decode(encode_hello(old))[:18]
     sent[16] = [2, 90, 3, 100, True, [5], [[8, 21, 80]]]
-    assert decode_hello(encode(sent)).evidence == RollbackEvidence(
-        (2, 90), (3, 100), True, (5,), ((8, 21, (0, 80)),), held=(2, 90)
-    )
+    assert decode_hello(encode(sent)) == evolve(old, evidence=None)
+
+
+@pytest.mark.parametrize(("message", "missing"), [([8, 4], "pins"), ([11, 6, 53, 5_000, []], "user")])
+def test_a_message_without_a_field_that_every_member_sends_is_malformed(message: list[Any], missing: str) -> None:
+    with pytest.raises(DecodeError, match=f"is missing the field '{missing}'"):
+        decode_frame(encode_with_checksum([3, 7, 8, [message]]))
 
 
 def test_a_refusal_can_carry_its_senders_evidence() -> None:
@@ -173,8 +181,10 @@ def test_every_flipped_bit_is_noticed(data: bytes, read: Any) -> None:
 
 
 @CHECKED
-def test_an_older_release_needs_no_checksum(data: bytes, read: Any) -> None:
-    assert read(encode(decode(data)[:-1])) == read(data)
+def test_only_the_handshake_decodes_without_a_checksum(data: bytes, read: Any) -> None:
+    """A release that sends none is refused in the handshake, with a reason."""
+    with pytest.raises(DecodeError, match="no checksum") if read is decode_frame else nullcontext():
+        assert read(encode(decode(data)[:-1])) == read(data)
 
 
 def frame_of(*items: Any) -> bytes:
@@ -244,10 +254,10 @@ def test_a_hello_survives_a_round_trip(hello: Hello) -> None:
 
 
 def test_a_hello_of_the_first_release_is_understood() -> None:
-    """It has neither listen URLs nor claimants. The first release ignores both, like all that is unknown to it."""
+    """It has neither listen URLs nor claimants. It must decode, so that its refusal can name the remedy."""
     first = decode(encode_hello(HELLO))[:14]
     assert SCHEMA.allows("hello", first)
-    assert decode_hello(encode(first)) == evolve(HELLO, evidence=None)
+    assert decode_hello(encode(first)) == evolve(HELLO, evidence=None, release=FIRST)
 
 
 @pytest.mark.parametrize("answer", [WELCOME, *(Refusal(code, "do this") for code in RefusalCode)], ids=str)

@@ -16,7 +16,17 @@ def test_releases_sort_by_their_numbers() -> None:
 
 @pytest.mark.parametrize(
     ("name", "version"),
-    [("0.1", 1), ("0.9.0", 6), ("0.10", 7), ("0.10.3", 7), ("0.11", 0), ("0.100", 0), ("1.0", 7), ("1.1", 0)],
+    [
+        ("0.1", 1),
+        ("0.9.0", 6),
+        ("0.10", 7),
+        ("0.10.3", 7),
+        ("0.11", 0),
+        ("0.100", 0),
+        ("1.0", 7),
+        ("1.1", 0),
+        ("2.0", 7),
+    ],
 )
 def test_the_cluster_version_of_a_release(name: str, version: int) -> None:
     assert known_by(name) == version

@@ -15,10 +15,10 @@ from coord.client.recipes.workers.once.restores import Correction, unknown_until
 from coord.client.recipes.workers.once.zones import zone_of
 from coord.errors import RunFailed
 from coord.mvcc.revisions.revision_floor import SHORT
-from coord.protocol.ops import Method
 from coord.store.offline.policy import ETCD_RUNBOOK
 from coord.testing.sim.node import SimClient
 from simulators.nodes.site import BREAK_S, Site
+from simulators.nodes.versions import set_old_version
 from tests.node.successors.test_used_successors import play, recover_behind_a_cut
 from tests.simulation.test_jobs import succeed
 
@@ -72,7 +72,7 @@ class Payments:
 
 
 async def set_version(site: Site, version: int, at: str = "n1") -> None:
-    await SimClient(site.node(at)).request(Method.CLUSTER_VERSION, [version])
+    await set_old_version(site.node(at), version)
     await trio.sleep(2)
 
 

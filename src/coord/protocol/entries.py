@@ -255,7 +255,7 @@ def encode_count_step() -> bytes:
 
 
 def encode_hash_request(request: HashRequest) -> bytes:
-    """Encode the no-op entry that asks all members to hash their state. Older releases ignore it."""
+    """Encode the no-op entry that asks all members to hash their state."""
     return encode_entry(EntryKind.NOOP, [NOOP_CHECK, *request], b"")
 
 

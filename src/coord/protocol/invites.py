@@ -41,8 +41,7 @@ class Token:
     endpoints: list[str]
     replaces: int
     maker: int = 0
-    """The id of the member on whose host the token was made, or 0 if that is unknown. Release 0.4 can parse a token
-    only if this is 0."""
+    """The id of the member on whose host the token was made, or 0 if that is unknown."""
 
     def text(self) -> str:
         """Return the token as one word of letters and digits."""
@@ -99,8 +98,8 @@ def claim_hash(claim: str, peer_url: str = "", replaces: int = 0) -> str:
     """Return the value to store as the password hash of the user that marks a join token as used.
 
     The value looks like a bcrypt hash, but matches no password. It holds a hash of `claim`. In place of the salt it has
-    hashes of `peer_url` and `replaces`, which identify the member that the token adds. Release 0.4 expects the form
-    without a `peer_url`.
+    hashes of `peer_url` and `replaces`, which identify the member that the token adds. Below cluster version 4, the
+    form without a `peer_url` is stored.
     """
     salt = _tag(peer_url) + _tag(replaces) if peer_url else "." * 2 * _TAG_CHARACTERS
     return _HASH_PREFIX + salt + sha256(claim.encode()).hexdigest()[:31]

@@ -1,7 +1,4 @@
-"""The description of its software release that a member appends to a hello and to a welcome.
-
-coord's first release neither sends nor reads it.
-"""
+"""The description of its software release that a member appends to a hello and to a welcome."""
 
 from __future__ import annotations
 
@@ -14,7 +11,7 @@ from coord._version import __version__
 from coord.protocol.features import NEWEST, RELEASES
 from coord.protocol.fields import TEXT, UINT, Field, read_fields
 
-_LAST_BEFORE_1_0: Final = 0, 10
+_LAST_OF_EACH_MAJOR: Final = (0, 10), (1, 0)
 _FIELDS: Final = (Field("name", TEXT), Field("newest cluster version", UINT), Field("seconds", UINT))
 
 
@@ -36,7 +33,7 @@ class Release:
 
 
 FIRST: Final = Release("0.1", 1)
-"""The release to assume for a member whose handshake names none, because only the first release omits it."""
+"""The release of a member whose handshake names none. The handshake still decodes, so that its refusal can say why."""
 
 
 OWN: Final = Release(__version__, NEWEST)
@@ -51,7 +48,7 @@ def numbers_of(name: str) -> tuple[int, ...]:
 def known_by(name: str) -> int:
     """Return the newest cluster version that a release knows, or 0 if it is newer than this one or never existed."""
     numbers = numbers_of(name)[:2]
-    if numbers > numbers_of(__version__)[:2] or _LAST_BEFORE_1_0 < numbers < (1,):
+    if numbers > numbers_of(__version__)[:2] or any(last < numbers < (last[0] + 1,) for last in _LAST_OF_EACH_MAJOR):
         return 0
     return max((version for version, first in RELEASES.items() if numbers_of(first) <= numbers), default=0)
 

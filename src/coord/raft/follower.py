@@ -67,8 +67,8 @@ class Follower:
         """
         state = self._state
         # S31: a heartbeat carries a commit index without a term. Trust it only if this log ends with an entry of the
-        # current leader, which proves that the logs match. A leader running 0.2 bases the index on what this member
-        # acknowledged, even if this member's disk has been rolled back since.
+        # current leader, which proves that the logs match. The index may rest on what this member acknowledged
+        # before its disk was rolled back.
         if state.log.last_term == state.term:
             self._commit(min(message.commit, state.log.last_index))
         state.messages.append(

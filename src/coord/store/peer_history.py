@@ -42,7 +42,7 @@ class PeerHistory:
         known, (term, index) = self.acknowledged.get(member, (0, (0, 0)))
         if known == incarnation:
             # Take the maximum of term and index separately. That is safe because terms never fall along a log, and
-            # needed because release 0.2 sends only the index, with term 0.
+            # needed because a record that release 0.2 stored has only the index, with term 0.
             entry = max(term, entry[0]), max(index, entry[1])
             if entry == (term, index):
                 return self

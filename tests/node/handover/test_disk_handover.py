@@ -157,9 +157,9 @@ def test_neither_an_absent_member_nor_a_stall_of_the_leader_makes_the_others_loo
     assert rig.handovers
 
 
-def report(member: int, flush_ms: int | None, problem: str = "") -> Answer:
-    items = list(Report("follower", 1, 1, 1, 1, problem, "0.5", 0, 0, 0, [], [], [], 0, 0, [], 0, flush_ms or 0))
-    return Answer(member, "", items[:-1] if flush_ms is None else items)
+def report(member: int, flush_ms: int, problem: str = "") -> Answer:
+    items = list(Report("follower", 1, 1, 1, 1, problem, "1.0", 0, 0, 0, [], [], [], 0, 0, [], 0, flush_ms, []))
+    return Answer(member, "", items)
 
 
 @pytest.mark.parametrize(
@@ -169,9 +169,8 @@ def report(member: int, flush_ms: int | None, problem: str = "") -> Answer:
         ([report(2, 501), report(3, 0)], [3]),
         ([report(2, 0, "it is behind"), Answer(3, "", None, "no answer")], []),
         ([report(1, 0), report(4, 0), report(5, 0)], []),
-        ([report(3, None)], [3]),
     ],
-    ids=["fast", "too slow", "not ready", "cannot lead", "release 0.4"],
+    ids=["fast", "too slow", "not ready", "cannot lead"],
 )
 def test_a_stuck_store_needs_a_voter_with_a_faster_one(answers: list[Answer], to: list[int]) -> None:
     rig = Rig()

@@ -22,7 +22,7 @@ from tests.node.cluster_rig import NAMES, ClusterRig, play_on_cluster
 from tests.node.fake_context import fake_context
 from tests.raft.rig import voters
 
-HEALTHY = Report("follower", 1, 1, 9, 9, "", "", 0, 0, 0, [], [], [], 0, 500, [], 0)
+HEALTHY = Report("follower", 1, 1, 9, 9, "", "", 0, 0, 0, [], [], [], 0, 500, [], 0, 0, [])
 
 
 class Rig:

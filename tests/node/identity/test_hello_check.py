@@ -21,7 +21,7 @@ from coord.node.identity.hello_check import (
 from coord.protocol.entries import Member
 from coord.protocol.peer.hello import Hello, Purpose, Refusal, RefusalCode, Welcome
 from coord.protocol.peer.rollback_evidence import RollbackEvidence
-from coord.protocol.release import FIRST, OWN
+from coord.protocol.release import FIRST, Release
 from tests.node.peer_rig import plain_view
 
 CLUSTER = 0xC0FFEE
@@ -179,11 +179,18 @@ REFUSED = [
         id="a copy from before it came back",
     ),
     pytest.param(
-        {"release": FIRST},
-        {"cluster_version": 2},
+        {"release": Release("0.9.0", 6)},
+        {"cluster_version": 1},
         RefusalCode.OLD_RELEASE,
-        "requires coord 0.2 or later",
-        id="an old one",
+        "the member runs coord 0.9.0: first upgrade all members to coord 1.0",
+        id="a release below the floor",
+    ),
+    pytest.param(
+        {"release": FIRST, "cluster_id": 5},
+        {},
+        RefusalCode.OTHER_CLUSTER,
+        "different clusters",
+        id="the cluster comes before the release",
     ),
 ]
 
@@ -197,15 +204,21 @@ def test_invalid_hellos_are_refused(hello: dict[str, Any], local: dict[str, Any]
 
 
 @pytest.mark.parametrize("change", [{"boot": 2}, {"nonce": 34}, {"last_index": 99}])
-def test_a_release_that_cannot_rejoin_gets_another_remedy(change: dict[str, Any]) -> None:
-    """The first release does not report what it knows. It ends for good when its disk was rolled back."""
+def test_a_member_without_a_log_gets_another_remedy(change: dict[str, Any]) -> None:
+    """Such a member sends no evidence, and ends for good."""
     for evidence, text in (
-        (None, "start it with their release; otherwise remove it"),
+        (None, "cannot rejoin automatically: remove it"),
         (RollbackEvidence(), "the member recovers automatically"),
     ):
         answer = check_hello(evolve(HELLO, evidence=evidence, **change), LOCAL)
         assert isinstance(answer, Refusal)
         assert text in answer.text
+
+
+def test_the_welcome_of_a_release_below_the_floor_is_refused() -> None:
+    welcome = Welcome(CLUSTER, N2, N1, (), 102, 3, 33, N3)
+    assert check_welcome(welcome, N2, LOCAL) is None
+    assert check_welcome(evolve(welcome, release=Release("0.9.0", 6)), N2, LOCAL).code is RefusalCode.OLD_RELEASE
 
 
 def test_every_refusal_is_in_the_table() -> None:
@@ -227,8 +240,7 @@ def test_every_refusal_is_in_the_table() -> None:
 def test_a_hello_that_may_be_late_is_not_called_a_copy(incarnation, boots_later, former, code) -> None:
     hello = evolve(HELLO, evidence=RollbackEvidence(is_rejoining=incarnation != HELLO.incarnation))
     responder = Responder("http://n2:7380", (incarnation, HELLO.boot + boots_later, 1), RollbackEvidence(former=former))
-    assert check_hello(evolve(hello, release=OWN), LOCAL, responder).code is code
-    assert check_hello(hello, LOCAL, responder).code is RefusalCode.COPIED, "an earlier release stops only for this"
+    assert check_hello(hello, LOCAL, responder).code is code
 
 
 def test_the_published_incarnation_overrides_the_one_that_was_seen() -> None:

@@ -101,7 +101,7 @@ def test_a_wrong_clock_is_a_warning_without_any_write() -> None:
 
 def report(leader: int = 1, followers: tuple[Follower, ...] = ()) -> Report:
     role = "leader" if followers else "follower"
-    return Report(role, 2, leader, 50, 50, "", "0.3", 0, 0, -1, [], [], list(followers), 0, 0, [], 0)
+    return Report(role, 2, leader, 50, 50, "", "0.3", 0, 0, -1, [], [], list(followers), 0, 0, [], 0, 0, [])
 
 
 @pytest.mark.parametrize(
@@ -165,6 +165,8 @@ def test_samples_are_bounded_and_a_sync_that_hangs_shows_at_once() -> None:
 
 def test_a_malformed_report_is_refused() -> None:
     assert read_report([*report(), "of a newer release"]) == report()
+    with pytest.raises(DecodeError, match="round_trips_us"):
+        read_report([*report()][:-1])
     for wrong in ({"term": "2"}, {"warnings": [1]}, {"samples": [[1]]}, {"followers": [None]}):
         with pytest.raises(DecodeError):
             read_report(list(report()._replace(**wrong)))

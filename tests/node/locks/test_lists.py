@@ -15,6 +15,7 @@ from coord.client.client import Client
 from coord.errors import FenceLost, LockTimeout
 from coord.node.leases import expiries
 from coord.testing.cluster import Cluster, open_cluster
+from simulators.nodes.versions import set_old_version
 
 pytestmark = pytest.mark.slow
 
@@ -180,7 +181,7 @@ def test_the_line_of_an_expiry_says_how_many_locks_it_left_out(monkeypatch: pyte
 def test_a_lower_version_forgets_holders() -> None:
     async def scenario(cluster: Cluster, ann: Client, bob: Client) -> None:
         await queue(ann, "job")
-        await ann.set_cluster_version(2)
+        await set_old_version(cluster.node(await cluster.leader()), 2)
         await queue(bob, "job")
         assert who((await ann.locks()).locks[0]) == ([None], [None])
         await cluster.stop("n1")

@@ -13,14 +13,13 @@ from coord.node.startup.bootstrap import Flags, hello_of
 from coord.protocol.entries import Member, Membership
 from coord.protocol.peer.hello import Refusal, Welcome
 from coord.protocol.peer.rollback_evidence import RollbackEvidence
-from coord.protocol.release import OWN, Release
+from coord.protocol.release import OWN
 from coord.store.data_directory import Identity
 
 ROWS = tuple(Member(number, f"n{number}", (f"http://n{number}:7380",), (), incarnation=number) for number in (1, 2, 3))
 KNOWN = ROWS[2]
 EMPTY = evolve(KNOWN, id=77, incarnation=9)
 FLAGS = Flags("n3", KNOWN.peer_urls, (), "token", tuple((row.name, row.peer_urls) for row in ROWS), auto_rejoin=True)
-OLDER = Release("0.2.0", 2)
 
 
 def replaced(
@@ -67,12 +66,10 @@ def test_a_founder_is_empty_only_while_it_knows_of_no_entry() -> None:
         assert not is_empty(evolve(founder, evidence=evidence), 2)
 
 
-def test_an_id_is_taken_once_it_is_published_or_from_an_older_leader() -> None:
+def test_an_id_is_taken_once_it_is_published() -> None:
     welcome = Welcome(5, 1, 3, (*ROWS[:2], evolve(KNOWN, incarnation=0)), 1, 1, 1, leader=1, release=OWN)
     assert not is_published(welcome, 3)
     assert is_published(evolve(welcome, members=ROWS), 3)
-    assert is_published(evolve(welcome, release=OLDER), 3)
-    assert not is_published(evolve(welcome, release=OLDER, leader=2), 3)
 
 
 def test_an_empty_node_that_knows_of_a_cluster_helps_nobody_to_found_another() -> None:
@@ -81,4 +78,3 @@ def test_an_empty_node_that_knows_of_a_cluster_helps_nobody_to_found_another() -
     assert is_empty(answer_as_empty(asking, own, FLAGS, ()), FLAGS.member_id)
     assert isinstance(answer_as_empty(asking, own, FLAGS, ["http://n4:7380"]), Refusal)
     assert isinstance(answer_as_empty(asking, own, evolve(FLAGS, is_existing=True), ()), Refusal)
-    assert isinstance(answer_as_empty(evolve(asking, release=OLDER), own, FLAGS, ()), Refusal)

@@ -9,6 +9,7 @@ from coord.errors import ResourceExhausted
 from coord.limits import KIB
 from coord.testing.cluster import open_cluster
 from coord.testing.deterministic import run_seeded
+from simulators.nodes.versions import set_old_version
 from tests.node.cluster_rig import until
 
 QUOTA = 400 * KIB
@@ -20,7 +21,7 @@ REFUSED = pytest.raises(ResourceExhausted, match="database space exceeded")
 async def filled(size=1, **options):
     """Yield a cluster whose store has just refused an item, a client, and the number of items."""
     async with open_cluster(size, seed=1, quota_bytes=QUOTA, **options) as cluster, cluster.client("app") as client:
-        await client.set_cluster_version(4)
+        await set_old_version(cluster.node(await cluster.leader()), 4)
         for name in cluster.names:
             cluster.node(name).quota.allowance_bytes_min = 0
         for count in range(100):
@@ -84,7 +85,7 @@ def test_copies_of_values_count_against_the_allowance():
 def test_a_large_write_gets_no_allowance_before_the_alarm():
     async def test():
         async with open_cluster(1, seed=1) as cluster, cluster.client("app") as client:
-            await client.set_cluster_version(4)
+            await set_old_version(cluster.node(await cluster.leader()), 4)
             cluster.node("n1").quota.quota_bytes = 10 * KIB
             with REFUSED:
                 await client.txn(then=[op.put("k", VALUE), op.delete("absent")])
@@ -97,7 +98,7 @@ def test_there_is_no_allowance(cause):
     async def test():
         async with filled() as (cluster, client, _):
             if cause == "version 3":
-                await client.set_cluster_version(3)
+                await set_old_version(cluster.node("n1"), 3)
             else:
                 cluster.members["n1"].disk.capacity_bytes = 0
             await cluster.advance(2)

@@ -131,23 +131,6 @@ def test_no_ca_ends_if_a_host_has_joined_while_the_members_were_asked() -> None:
     play(scenario)
 
 
-def test_a_member_warns_below_version_4_that_its_settings_have_an_old_ca() -> None:
-    async def scenario(cluster: ClusterRig, cas: Cas) -> None:
-        cas.files["n1"].hint = "copy the files"
-        for _ in range(2):
-            await step(cluster, cas, "n1")
-            await trio.sleep(3)
-        assert not cluster.nodes["n1"].warnings
-        await cluster.client("n1").request(Method.CLUSTER_VERSION, [3])
-        await trio.sleep(3)
-        assert [node.warnings.get("CA") for node in cluster.nodes.values() if "CA" in node.warnings] == [
-            "the configured CA files are outdated, so a downgrade to coord 0.4 would use an old CA. To update them, "
-            "run: copy the files"
-        ]
-
-    play(scenario)
-
-
 def test_rotations_that_begin_at_once_end_with_one_ca() -> None:
     async def scenario(cluster: ClusterRig, cas: Cas) -> None:
         async with trio.open_nursery() as nursery:

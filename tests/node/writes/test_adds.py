@@ -8,6 +8,7 @@ import trio
 from coord.errors import Unimplemented
 from coord.protocol.features import ADDS
 from coord.protocol.ops import Method, Op
+from simulators.nodes.versions import propose_old_version, set_old_version
 from tests.mvcc.writes.test_adds import TOO_EARLY, add, nested
 from tests.node.cluster_rig import ClusterRig, play_on_cluster, until
 
@@ -24,7 +25,7 @@ def test_an_early_add_never_reaches_the_log() -> None:
     async def scenario(cluster: ClusterRig) -> None:
         leader = await cluster.leader()
         client = cluster.client(leader)
-        await client.request(Method.CLUSTER_VERSION, [ADDS.since - 1])
+        await set_old_version(cluster.nodes[leader], ADDS.since - 1)
         await trio.sleep(0.5)
         index = cluster.nodes[leader].machine.applied_index
         for op, arguments in WRITES:
@@ -48,7 +49,7 @@ def test_an_add_that_is_applied_after_a_lowering_is_refused_by_its_proposer_too(
         await client.request(Method.CLUSTER_VERSION, [ADDS.since])
         for follower in cluster.followers():
             cluster.network.slow(leader, follower, 0.05)
-        node.upgrade.change(ADDS.since - 1, lambda _: None)
+        propose_old_version(node, ADDS.since - 1)
         await trio.sleep(0.01)
         assert node.machine.version == ADDS.since
         await assert_too_early(client.write(op, arguments))

@@ -12,7 +12,6 @@ from coord.errors import FailedPrecondition, InvalidArgument, Unavailable
 from coord.mvcc.auth.store import Login
 from coord.node.conditions import conditions_of
 from coord.node.core.states import State
-from coord.protocol.features import REGISTERED_KEYS
 from coord.protocol.ops import SUBPROTOCOL, Method, Op
 from coord.server.clients.client_keys import ClientKeys
 from coord.testing.sim.node import client_url, peer_url
@@ -68,7 +67,7 @@ def test_members_register_their_keys_after_an_upgrade_and_nobody_replaces_one() 
         ids = [cluster.nodes[name].member_id for name in NAMES]
         with pytest.raises(FailedPrecondition, match="upgrade finish"):
             await client.request(Method.REQUIRE_KEYS, [])
-        await client.request(Method.CLUSTER_VERSION, [REGISTERED_KEYS.since])
+        await client.request(Method.CLUSTER_VERSION, [0])
         with pytest.raises(FailedPrecondition, match=r"the TLS key of .* is not registered yet"):
             await client.request(Method.REQUIRE_KEYS, [])
         await until(lambda: registered(cluster))
@@ -189,7 +188,7 @@ def test_the_status_names_who_came_with_an_unregistered_key_within_an_hour(monke
         keys.node.dispatcher.add(Method.KEY_STATUS, keys.status)
         for user, key in (("ann", ANN), ("root", STRANGER), *(("root", key_of(name)) for name in NAMES)):
             await keys.check(user, key, "10.0.0.9:1")
-        await client.request(Method.CLUSTER_VERSION, [REGISTERED_KEYS.since])
+        await client.request(Method.CLUSTER_VERSION, [0])
         await until(lambda: registered(cluster))
         await client.write(Op.USER_ADD, ["ann", ""])
         await client.write(Op.USER_KEY, ["ann", ANN, True])

@@ -55,8 +55,7 @@ class PeerTimeouts:
         """The timeout for a probe that delays this node's start, or its reply to another member's hello.
 
         Whatever the timers are, each of the probe's five round trips may take 250 ms, because a safety check that gets
-        no reply lets the member pass. The timeout is below `dial_s`, because the first releases wait only that long for
-        a member that dials back.
+        no reply lets the member pass.
         """
         return 0.75 * self.dial_s
 

@@ -23,7 +23,7 @@ _NUMBERS: Final = ("no", "one", "two", "three", "four")
 class Heard:
     """What the node that serves the overview has learned about one member.
 
-    A member that runs an older release is reachable, but has no report.
+    A member that refuses the request is reachable, but has no report.
     """
 
     member: int

@@ -46,12 +46,10 @@ class Report(NamedTuple):
     sync_us: int
     samples: list[Any]
     now_ms: int
-    flush_ms: int = 0
-    """The duration of the slowest recent flush of the store, including one that is still running. Release 0.4 does not
-    send this field."""
-    round_trips_us: Sequence[Sequence[int]] = []
-    """A `[member, microseconds]` pair for each connected member, with the shortest of the recent round trips to it.
-    Release 0.5 does not send this field."""
+    flush_ms: int
+    """The duration of the slowest recent flush of the store, including one that is still running."""
+    round_trips_us: Sequence[Sequence[int]]
+    """A `[member, microseconds]` pair for each connected member, with the shortest of the recent round trips to it."""
 
 
 def _fields(names: tuple[str, ...], *kinds: Any) -> tuple[Field, ...]:
@@ -69,8 +67,6 @@ _SAMPLE: Final = _fields(Sample._fields, *[UINT] * 5)
 
 def read_report(items: Any) -> Report:
     """Return the report that a member has sent. Raises `DecodeError`."""
-    if type(items) is list:
-        items = [*items, *map(Report._field_defaults.get, Report._fields[len(items) :])]
     report = Report(*read_fields("a report", items, _REPORT))
     if not all(type(text) is str for text in report.warnings):
         raise DecodeError("the warnings in a member's status report must be strings")

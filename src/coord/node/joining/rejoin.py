@@ -201,8 +201,7 @@ class Rejoin(Part):
         """Return whether the voters with intact disks, not counting `member`, still form a majority.
 
         If they do not, `member` is not refused for a rollback. This happens in a cluster of two, or after most disks
-        were rolled back at once. The member would have to count in quorums anyway, and a member that runs 0.2 never
-        starts counting again by itself.
+        were rolled back at once. The member would have to count in quorums anyway.
         """
         voters = self.raft.configuration.all_voters
         return 2 * len((self._rolled_back() | {member}) & voters) < len(voters)

@@ -2,8 +2,8 @@
 
 Such a put is a few bytes long, but stores its key's current value again, so one frame could write gigabytes. Apply
 cannot refuse it, because members on older releases would accept it and diverge (S15). So the proposing member counts
-the copied values against the quota. It also spreads such puts over several entries, because a member on release 0.2
-holds everything that an entry writes in memory.
+the copied values against the quota. It also spreads such puts over several entries, so that each entry copies a
+bounded amount.
 """
 
 from __future__ import annotations

@@ -1,7 +1,6 @@
 """The checksum at the end of a frame between members (peer.cddl).
 
 TCP's own checksum is weak, and a proxy recomputes it. So without TLS, a flipped bit could reach the log of one member.
-Releases before 0.4 send no checksum, and ignore it like any other unknown item at the end of a frame.
 """
 
 from __future__ import annotations

@@ -1,8 +1,9 @@
 """The status of its cluster that a member includes in the answer to a hello.
 
-An old cluster and its restored or recovered successor use it to decide which of them stops (S49). Releases before 0.5
-neither send nor read it. Because clocks differ, the times in an answer are relative to the moment of sending, and so
-are negative. The receiver converts them to its own wall clock.
+An old cluster and its restored or recovered successor use it to decide which of them stops (S49). The old cluster may
+run a release that is too old for a member of the new one, so the shorter status of release 0.5 still decodes. Because
+clocks differ, the times in an answer are relative to the moment of sending, and so are negative. The receiver converts
+them to its own wall clock.
 """
 
 from __future__ import annotations
@@ -141,7 +142,7 @@ class ClusterStatus:
 
 def read_cluster_status(what: str, items: list[Any], position: int) -> ClusterStatus | None:
     """Return the status at `position` of a message, or None if it has none. Raises `DecodeError`."""
-    # Release 0.4 sends no status. Its welcome message has the checksum, a byte string, at this position.
+    # A welcome without a status has its checksum, a byte string, at this position.
     if len(items) <= position or type(items[position]) is bytes or items[position] is None:
         return None
     name = f"the status of {what}"

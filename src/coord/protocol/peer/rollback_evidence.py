@@ -1,6 +1,6 @@
 """The facts that members exchange in their handshake, to detect that a member's disk was rolled back (S1).
 
-They are an item at the end of a hello and of its answer. coord's first release neither sends nor reads this item.
+They are an item at the end of a hello and of its answer.
 """
 
 from __future__ import annotations
@@ -23,10 +23,14 @@ _FIELDS: Final = (
     Field("is away", BOOL),
     Field("former incarnations", LIST),
     Field("acknowledged", LIST),
+    Field("term", UINT),
+    Field("is voter", BOOL),
+    Field("held term", UINT),
+    Field("held index", UINT),
 )
-_LATER: Final = (Field("term", UINT), Field("is voter", BOOL), Field("held term", UINT), Field("held index", UINT))
-_ROW: Final = (Field("member", UINT), Field("incarnation", UINT), Field("index", UINT))
-_ROW_WITH_TERM: Final = (*_ROW, Field("term", UINT))
+_ITEMS_OF_0_2: Final = 7
+"""Evidence of this length is skipped, so that the handshake decodes and its sender is refused for its release."""
+_ROW: Final = (Field("member", UINT), Field("incarnation", UINT), Field("index", UINT), Field("term", UINT))
 _ROWS_MAX: Final = 1_000
 
 
@@ -40,9 +44,8 @@ class RollbackEvidence:
     for the last committed entry that each member is known to have acknowledged. The term in that id is 0 if only the
     index is known.
 
-    Release 0.2 does not send the remaining fields. `term` is the sender's current term, and `is_voter` says whether it
-    is a voter, even while it is rejoining. `held` is the last committed entry in its own log, whereas `committed` may
-    be an entry that it has only heard of.
+    `term` is the sender's current term, and `is_voter` says whether it is a voter, even while it is rejoining. `held`
+    is the last committed entry in its own log, whereas `committed` may be an entry that it has only heard of.
     """
 
     committed: EntryId = (0, 0)
@@ -66,10 +69,11 @@ def read_evidence(what: str, items: list[Any], position: int) -> RollbackEvidenc
 
     Return None if the sender did not include any. Raises `DecodeError`.
     """
-    if len(items) <= position or items[position] is None:
+    sent = items[position] if len(items) > position else None
+    if sent is None or (type(sent) is list and len(sent) == _ITEMS_OF_0_2):
         return None
     name = f"the data for detecting disk rollbacks in {what}"
-    *ids, is_rejoining, former, rows = read_fields(name, items[position], _FIELDS)
+    *ids, is_rejoining, former, rows, term, is_voter, held_term, held_index = read_fields(name, sent, _FIELDS)
     if len(former) > _ROWS_MAX or len(rows) > _ROWS_MAX:
         raise DecodeError(f"malformed peer message: {name} has more than {_ROWS_MAX} rows")
     for incarnation in former:
@@ -80,17 +84,11 @@ def read_evidence(what: str, items: list[Any], position: int) -> RollbackEvidenc
             )
     committed = (ids[0], ids[1])
     last = (ids[2], ids[3])
-    term = 0
-    is_voter = False
-    held = committed if committed <= last else (0, 0)
-    if later := items[position][len(_FIELDS) :]:
-        term, is_voter, held_term, held_index = read_fields(name, later, _LATER)
-        held = held_term, held_index
+    held = (held_term, held_index)
     acknowledged = tuple(_read_row(f"a row of {name}", row) for row in rows)
     return RollbackEvidence(committed, last, is_rejoining, tuple(former), acknowledged, term, is_voter, held)
 
 
 def _read_row(what: str, row: Any) -> tuple[int, int, EntryId]:
-    member, incarnation, index = read_fields(what, row, _ROW)
-    term = read_fields(what, row, _ROW_WITH_TERM)[-1] if len(row) > len(_ROW) else 0
+    member, incarnation, index, term = read_fields(what, row, _ROW)
     return member, incarnation, (term, index)

@@ -21,8 +21,7 @@ from coord.helpers.ownership import give_to_owner
 from coord.reasons import Reason, ReasonCode
 
 TEMPORARY: Final = "data.copy"
-"""The name prefix of the store's temporary files. A starting node removes all files with this prefix, and so does
-release 0.2."""
+"""The name prefix of the store's temporary files. A starting node removes all files with this prefix."""
 
 _LOCK_FILE: Final = "lock.mdb"
 _DESCRIPTORS: Final = Path("/proc/self/fd")

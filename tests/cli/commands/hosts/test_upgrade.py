@@ -14,9 +14,10 @@ from coord import __version__
 from coord.cli.commands.hosts.upgrade import command as upgrade
 from coord.cli.commands.hosts.upgrade import members as survey
 from coord.cli.commands.hosts.upgrade.command import check_config_file
-from coord.errors import ApiError, FailedPrecondition, OutcomeUnknown, Unimplemented, no_leader
+from coord.errors import ApiError, FailedPrecondition, OutcomeUnknown, no_leader
 from coord.protocol.features import NEWEST
 from coord.protocol.ops import Method
+from simulators.nodes.versions import invented_version
 from tests.cli.runners import clean_environ, run_here
 from tests.client.fake_node import FakeNode
 from tests.client.threaded_fakes import Listener, listening
@@ -28,7 +29,7 @@ CORRUPT = 2
 
 @define
 class Member(FakeNode):
-    """A member of release 0.2 in a cluster that has not finished any upgrade. `others` holds all members."""
+    """A member that knows the invented version 8, in a cluster at version 7. `others` holds all members."""
 
     release: str = __version__
     others: list[Member] = field(factory=list)
@@ -37,7 +38,7 @@ class Member(FakeNode):
     becomes_voter: bool = False
     index: int = 9
     errors: list[str] = field(factory=list)
-    versions: list[int] = field(factory=lambda: [1, 2, 1, -1])
+    versions: list[int] = field(factory=lambda: [7, 8, 7, -1])
     """Versions of the cluster, release and data directory, and seconds until the first rises. 0.1 sends none."""
     hashed: int = 0xABCD
     compacted_at: int = -1
@@ -66,8 +67,6 @@ class Member(FakeNode):
         return FakeNode.ask(self, method, arguments)
 
     def change_version(self, version: int) -> int:
-        if not self.versions:
-            raise Unimplemented("unknown method 55")
         version = version or self.versions[1]
         for one in self.others:
             one.versions[0] = one.versions[2] = version
@@ -88,10 +87,9 @@ class FakeCluster:
         status, stdout, stderr = run_here(words, environ)
         return status, stdout.decode(), stderr.decode()
 
-    def run_first_release(self, *names: str) -> None:
+    def run_older_release(self, *names: str) -> None:
         for name in names:
-            self.nodes[name].release = "0.1.0"
-            self.nodes[name].versions = []
+            lose(self, name, release="1.0.0", versions=[7, 7, 7, -1])
 
     def add_stranger(self) -> None:
         self.nodes["n1"].others.append(Member(member_id=99, name=""))
@@ -105,7 +103,7 @@ class FakeCluster:
 def fake(monkeypatch: pytest.MonkeyPatch) -> Iterator[FakeCluster]:
     monkeypatch.setattr(survey, "LAG_S", 0.2)
     nodes = [Member(member_id=LEADER + number, name=f"n{number + 1}", leader_id=LEADER) for number in range(3)]
-    with listening(*nodes) as listeners:
+    with invented_version(), listening(*nodes) as listeners:
         for node, listener in zip(nodes, listeners, strict=True):
             node.others = nodes
             node.url = f"http://{listener.endpoint}"
@@ -114,11 +112,11 @@ def fake(monkeypatch: pytest.MonkeyPatch) -> Iterator[FakeCluster]:
 
 def test_status_names_each_step_of_an_upgrade(fake: FakeCluster) -> None:
     """`status` names each next step, and exits with 1 until none is left."""
-    fake.run_first_release("n1", "n2", "n3")
+    fake.run_older_release("n1", "n2", "n3")
     status, output, _ = fake.coord("status")
     first, *_, version, step = output.splitlines()
-    assert first == f"n1, 7, {fake.listeners[0].endpoint}, 0.1.0, coord {__version__}"
-    assert (status, version) == (1, "cluster version 1 (coord 0.1)")
+    assert first == f"n1, 7, {fake.listeners[0].endpoint}, 1.0.0, coord {__version__}"
+    assert (status, version) == (1, "cluster version 7 (coord 0.10)")
     # The leader comes last, because it hands over its leadership when it stops.
     assert (
         step == f"next: install coord {__version__} on n2, then on n3, n1; "
@@ -126,46 +124,46 @@ def test_status_names_each_step_of_an_upgrade(fake: FakeCluster) -> None:
     )
     for name in ("n2", "n3", "n1"):
         fake.nodes[name].release = __version__
-        fake.nodes[name].versions = [1, 2, 1, 3600 * 23 + 5]
+        fake.nodes[name].versions = [7, 8, 7, 3600 * 23 + 5]
     status, output, _ = fake.coord("status")
-    assert output.splitlines()[0].endswith(f", {__version__}, cluster version 2")
+    assert output.splitlines()[0].endswith(f", {__version__}, cluster version 8")
     assert output.endswith(
         f"next: 'coord upgrade finish', since all run coord {__version__}, or wait: "
         "the upgrade finishes automatically in 23h\n"
     )
     assert status == 1
     status, output, _ = fake.coord("finish")
-    assert (status, output.splitlines()[0]) == (0, "cluster version 2 (coord 0.2)")
+    assert (status, output.splitlines()[0]) == (0, "cluster version 8 (coord 2.0)")
     status, output, _ = fake.coord("status")
     assert (status, output.splitlines()[-1]) == (0, f"next: nothing, all run coord {__version__}")
 
 
 def test_status_names_each_step_of_a_downgrade(fake: FakeCluster) -> None:
-    fake.set_version(2)
+    fake.set_version(8)
     assert fake.coord("status")[0] == 0
-    status, output, _ = fake.coord("status --to 0.1")
-    assert (status, "next: 'coord upgrade lower --to 0.1'" in output) == (1, True)
-    status, output, stderr = fake.coord("lower --to 0.1")
-    assert (status, output) == (0, "cluster version 1 (coord 0.1)\nevery member can run coord 0.1 again\n")
+    status, output, _ = fake.coord("status --to 1.0")
+    assert (status, "next: 'coord upgrade lower --to 1.0'" in output) == (1, True)
+    status, output, stderr = fake.coord("lower --to 1.0")
+    assert (status, output) == (0, "cluster version 7 (coord 0.10)\nevery member can run coord 1.0 again\n")
     assert "kept down" not in stderr
-    status, output, _ = fake.coord("status --to 0.1")
-    assert (status, "next: install coord 0.1 on n2, then on n3, n1" in output) == (1, True)
-    fake.run_first_release("n1", "n2", "n3")
-    status, output, _ = fake.coord("status --to 0.1")
-    assert (status, output.splitlines()[-1]) == (0, "next: nothing, all run coord 0.1.0")
+    status, output, _ = fake.coord("status --to 1.0")
+    assert (status, "next: install coord 1.0 on n2, then on n3, n1" in output) == (1, True)
+    fake.run_older_release("n1", "n2", "n3")
+    status, output, _ = fake.coord("status --to 1.0")
+    assert (status, output.splitlines()[-1]) == (0, "next: nothing, all run coord 1.0.0")
 
 
 def test_two_releases_with_one_cluster_version_need_only_restarts(fake: FakeCluster) -> None:
     for node in fake.nodes.values():
-        node.versions = [3, 3, 3, -1]
-    fake.nodes["n2"].release = "0.3.0"
+        node.versions = [7, 7, 7, -1]
+    fake.nodes["n2"].release = "1.0.0"
     assert f"next: install coord {__version__} on n2;" in fake.coord("status")[1]
-    assert "next: install coord 0.3 on n3, then on n1;" in fake.coord("status --to 0.3")[1]
-    assert fake.coord("check --to 0.3")[0] == 0
+    assert "next: install coord 1.0 on n3, then on n1;" in fake.coord("status --to 1.0")[1]
+    assert fake.coord("check --to 1.0")[0] == 0
     fake.nodes["n2"].release = __version__
-    for line in ("status", f"status --to {__version__}", "finish", "lower --to 0.3", "lower --to 0.4"):
+    for line in ("status", f"status --to {__version__}", "finish", "lower --to 1.0", "lower --to 0.10"):
         status, output, _ = fake.coord(line)
-        assert (status, "cluster version 3 " in output) == (0, True), line
+        assert (status, "cluster version 7 " in output) == (0, True), line
 
 
 @pytest.mark.slow
@@ -196,12 +194,12 @@ def test_status_finds_a_member_whose_address_leads_elsewhere_from_here(fake: Fak
 
 def test_status_in_every_format(fake: FakeCluster) -> None:
     shown = json.loads(fake.coord("status -w json")[1])
-    assert shown["members"][1]["waits_for"] == "cluster version 2"
-    assert (shown["cluster_version"], shown["release"], shown["done"]) == (1, "0.1", False)
+    assert shown["members"][1]["waits_for"] == "cluster version 8"
+    assert (shown["cluster_version"], shown["release"], shown["done"]) == (7, "0.10", False)
     *members, cluster = map(json.loads, fake.coord("status -w jsonl")[1].splitlines())
     assert ([member["name"] for member in members], cluster["done"]) == (["n1", "n2", "n3"], False)
-    assert '"WaitsFor" : "cluster version 2"\n' in fake.coord("status -w fields")[1]
-    assert "| cluster version 2 |\n" in fake.coord("status -w table")[1]
+    assert '"WaitsFor" : "cluster version 8"\n' in fake.coord("status -w fields")[1]
+    assert "| cluster version 8 |\n" in fake.coord("status -w table")[1]
 
 
 def lose(fake: FakeCluster, name: str, **said: Any) -> None:
@@ -228,15 +226,15 @@ FINDINGS: list[tuple[str, Callable[[FakeCluster], object], str]] = [
         "cluster, was compacted while the members' data was being compared, try",
     ),
     (
-        "--to 0.1",
-        lambda fake: fake.set_version(2),
-        "cluster, has cluster version 2, which coord 0.1 does not support, 'coord up",
+        "--to 1.0",
+        lambda fake: fake.set_version(8),
+        "cluster, has cluster version 8, which coord 1.0 does not support, 'coord up",
     ),
-    ("--to 0.1", lambda fake: fake.set_version(2), "n2, its data directory needs coord 0.2, 'coord upgrade lower"),
+    ("--to 1.0", lambda fake: fake.set_version(8), "n2, its data directory needs coord 2.0, 'coord upgrade lower"),
     (
-        "--to 0.1",
-        lambda fake: lose(fake, "n2", versions=[1, 2, 2, -1]),
-        "n2, has not recorded cluster version 1 in its data directory yet, "
+        "--to 1.0",
+        lambda fake: lose(fake, "n2", versions=[7, 8, 8, -1]),
+        "n2, has not recorded cluster version 7 in its data directory yet, "
         "if this persists, free disk space outside the data directory",
     ),
 ]
@@ -279,22 +277,22 @@ def test_the_certificate_of_a_program_holds_up_no_upgrade(fake: FakeCluster) -> 
 @pytest.mark.slow
 def test_a_member_that_is_too_old_for_its_cluster_is_to_be_replaced_and_not_waited_for(fake: FakeCluster) -> None:
     """The previous release was started on an old copy of the member's data directory, and the others reject it."""
-    fake.set_version(2)
-    fake.run_first_release("n3")
+    fake.set_version(8)
+    fake.run_older_release("n3")
     lose(fake, "n3", index=5, leader_id=0, errors=["etcdserver: no leader: n3 waits for n1, n2"])
-    for flags in ("", "--to 0.1"):
+    for flags in ("", "--to 1.0"):
         status, output, _ = fake.coord(f"status {flags}")
         assert status == 1
-        assert output.splitlines()[2].endswith(", 0.1.0, coord 0.2")
+        assert output.splitlines()[2].endswith(", 1.0.0, coord 2.0")
         assert (
             output.splitlines()[-1]
-            == "next: install coord 0.2 on n3 now: the other members refuse its release, coord 0.1.0"
+            == "next: install coord 2.0 on n3 now: the other members refuse its release, coord 1.0.0"
         )
         status, output, _ = fake.coord(f"check {flags}")
         found = [line for line in output.splitlines() if line.startswith("n3")]
         assert (status, found) == (
             1,
-            ["n3, is refused by the other members, because it runs coord 0.1.0, install coord 0.2"],
+            ["n3, is refused by the other members, because it runs coord 1.0.0, install coord 2.0"],
         )
 
 
@@ -323,20 +321,20 @@ def test_check_says_which_members_are_down_and_that_there_is_no_leader(fake: Fak
 
 
 @pytest.mark.parametrize("release", ["0.10", "1.0"])
-def test_the_last_two_releases_are_accepted_as_goals(fake: FakeCluster, release: str) -> None:
+def test_the_releases_of_version_7_are_accepted_as_goals(fake: FakeCluster, release: str) -> None:
     for node in fake.nodes.values():
         node.release = f"{release}.0"
         node.versions = [7, 7, 7, -1]
     assert [fake.coord(f"{command} --to={release}")[0] for command in ("check", "status", "lower")] == [0, 0, 0]
 
 
-@pytest.mark.parametrize("release", ["0.11", "0.99", "1", "1.1", "0.0", "new", "-1", "2.0"])
+@pytest.mark.parametrize("release", ["0.9", "0.11", "0.99", "1", "1.1", "0.0", "new", "-1", "99.0"])
 def test_a_release_that_is_not_known_gets_one_sentence(fake: FakeCluster, release: str) -> None:
     for command in ("check", "status", "lower"):
         status, said, stderr = fake.coord(f"{command} --to={release}")
         assert (status, said) == (1, "")
         assert stderr.startswith(
-            f'Error: invalid argument "{release}" for "--to" flag: expected a release from 0.1 to {__version__}'
+            f'Error: invalid argument "{release}" for "--to" flag: expected a release from 0.10 to {__version__}'
         )
 
 
@@ -404,15 +402,34 @@ def test_a_finish_that_a_newer_leader_refuses_announces_no_comparison(
     assert stderr.startswith("the cluster version is kept down by n3 (coord 0.9.0). ")
 
 
-@pytest.mark.slow
-def test_members_of_the_first_release_cannot_finish_and_need_no_lowering(fake: FakeCluster) -> None:
-    fake.run_first_release("n1", "n2", "n3")
-    status, _, stderr = fake.coord("finish")
-    assert (status, "runs coord 0.1.0, and this call needs coord 0.2" in stderr) == (1, True)
-    assert fake.coord("lower")[0] == 0
-    assert fake.coord("lower --to 0.2")[::2] == (
+@pytest.mark.parametrize(("release", "versions"), [("0.1.0", []), ("0.9.0", [6, 6, 6, -1])])
+@pytest.mark.parametrize("old", [["n2"], ["n1", "n2", "n3"]])
+def test_a_member_below_the_floor_is_read_and_named(
+    fake: FakeCluster, release: str, versions: list[int], old: list[str]
+) -> None:
+    for name in old:
+        lose(fake, name, release=release, versions=versions)
+    problem = f"runs coord {release}, which cannot be in one cluster with coord {__version__}"
+    step = "first upgrade all members to coord 1.0, with the 'coord' command of 1.0"
+    status, output, _ = fake.coord("check")
+    assert (status, output.splitlines()) == (1, [f"{name}, {problem}, {step}" for name in old])
+    status, output, _ = fake.coord("status")
+    assert output.splitlines()[1].endswith(f", {release}, coord 1.0")
+    assert (status, output.splitlines()[-1]) == (1, f"next: {step}: {old[0]} {problem}")
+
+
+@pytest.mark.parametrize(("current", "after"), [(8, 7), (7, 7), (5, 5)])
+def test_lower_goes_down_by_one_but_never_below_the_floor(fake: FakeCluster, current: int, after: int) -> None:
+    fake.set_version(current)
+    status, output, _ = fake.coord("lower")
+    assert (status, fake.nodes["n1"].versions[0]) == (0, after)
+    assert ("nothing was changed: every member can run coord 1.0" in output) == (current == after)
+
+
+def test_lower_never_raises(fake: FakeCluster) -> None:
+    assert fake.coord(f"lower --to {__version__}")[::2] == (
         1,
-        "Error: cannot lower the cluster version to 2, because it is only 1\n'coord upgrade finish' raises it\n",
+        "Error: cannot lower the cluster version to 8, because it is only 7\n'coord upgrade finish' raises it\n",
     )
 
 
@@ -420,12 +437,12 @@ def test_a_version_change_waits_for_every_member_and_names_the_late_ones(
     fake: FakeCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(upgrade, "PROPAGATION_TIMEOUT_S", 0.0)
-    monkeypatch.setattr(Member, "change_version", lambda self, version: 2)
-    fake.nodes["n1"].versions[0] = fake.nodes["n1"].versions[2] = 2
+    monkeypatch.setattr(Member, "change_version", lambda self, version: 8)
+    fake.nodes["n1"].versions[0] = fake.nodes["n1"].versions[2] = 8
     status, said, stderr = fake.coord("finish")
     assert (status, said) == (1, "")
     assert stderr.splitlines()[-2].startswith(
-        "Error: the cluster version is now 2, but these members have not recorded it yet: n2, n3"
+        "Error: the cluster version is now 8, but these members have not recorded it yet: n2, n3"
     )
 
 
@@ -437,7 +454,7 @@ def test_nothing_is_changed_while_a_member_is_down(
     """The upgrade could not be completed, and without a quorum the command would first wait for a leader."""
     changes: list[int] = []
     monkeypatch.setattr(Member, "change_version", lambda self, version: changes.append(version))
-    fake.set_version(2 if command == "lower" else 1)
+    fake.set_version(8 if command == "lower" else 7)
     fake.listeners[1].stop()
     try:
         status, said, stderr = fake.coord(command)
@@ -448,9 +465,9 @@ def test_nothing_is_changed_while_a_member_is_down(
 
 
 def test_a_member_that_cannot_record_the_cluster_version_is_named(fake: FakeCluster) -> None:
-    for version, noted, flags in ((2, 1, ""), (1, 2, "--to 0.1")):
+    for version, noted, flags in ((8, 7, ""), (7, 8, "--to 1.0")):
         fake.set_version(version)
-        lose(fake, "n2", versions=[version, 2, noted, -1])
+        lose(fake, "n2", versions=[version, 8, noted, -1])
         status, output, _ = fake.coord(f"status {flags}")
         assert output.splitlines()[1].endswith(f", space on its disk, to note cluster version {version}")
         assert (status, output.splitlines()[-1]) == (
