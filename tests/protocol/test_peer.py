@@ -221,7 +221,7 @@ def frame_of(*items: Any) -> bytes:
         (frame_of([9, [None], [b""]]), "propose's numbers must be of type int, not NoneType"),
         (frame_of([10, 0, [[1, 2]]]), "must be an array of 3 items"),
         (frame_of([10, 0, [[1, 2, MAX], [1, 2, b""]]]), "must be of type int, not bytes"),
-        (frame_of([11, 1, 50, 0, b""]), "'arguments' of call must be an array"),
+        (frame_of([11, 1, 50, 0, b"", ""]), "'arguments' of call must be an array"),
         (frame_of([12, 1, False]), "its result field or its error field is missing"),
         (frame_of([12, 1, False, None, None]), "either a result or an error"),
         (frame_of([12, 1, False, b"", ["a", "b", []]]), "either a result or an error"),
