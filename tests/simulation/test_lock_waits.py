@@ -41,9 +41,7 @@ def test_a_long_wait_is_one_request_and_holds_up_no_other_write() -> None:
     play(scenario, size=1)
 
 
-def test_a_client_that_watches_moves_up_behind_one_that_waits_on_the_node() -> None:
-    """Clients of 0.2 learn that the semaphore's next waiter has become an owner only when it touches its key."""
-
+def test_the_waiters_of_a_semaphore_move_up_in_turn() -> None:
     async def scenario(cluster: Cluster) -> None:
         owners: list[int] = []
         scopes = [trio.CancelScope() for _ in range(4)]
@@ -59,7 +57,7 @@ def test_a_client_that_watches_moves_up_behind_one_that_waits_on_the_node() -> N
             for number in range(4):
                 nursery.start_soon(hold, number)
                 await cluster.advance(0.2)
-            assert cluster.node("n1").locks.load == 1
+            assert cluster.node("n1").locks.load == 2
             for number, scope in enumerate(scopes):
                 assert owners == [0, 1, 2, 3][: number + 2]
                 scope.cancel()
