@@ -10,11 +10,10 @@ import coord
 SOURCE = Path(coord.__file__).parent
 
 
-def texts_of(file: Path) -> Iterator[str]:
-    """Yield the texts that a file can put into a message.
+def texts_of(file: Path, *, outside: str = "") -> Iterator[str]:
+    """Yield the texts that a file can put into a message, except for the arguments of the function named `outside`.
 
-    A module-level string constant, such as one of `matched_texts`, stands as its value, and any other variable part
-    as X.
+    A module-level string constant stands as its value, and any other variable part as X.
     """
     tree = ast.parse(file.read_text())
     module = import_module(".".join(file.relative_to(SOURCE.parent).with_suffix("").parts).removesuffix(".__init__"))
@@ -34,7 +33,8 @@ def texts_of(file: Path) -> Iterator[str]:
     nodes = list(ast.walk(tree))
     docstrings = [node.value for node in nodes if isinstance(node, ast.Expr)]
     parts = [part for node in nodes if isinstance(node, ast.JoinedStr) for part in node.values]
-    for node in set(nodes).difference(docstrings, parts):
+    calls = [node for node in nodes if isinstance(node, ast.Call) and ast.unparse(node.func) == outside]
+    for node in set(nodes).difference(docstrings, parts, *(call.args for call in calls)):
         if isinstance(node, ast.JoinedStr):
             yield "".join(map(text_of, node.values))
         elif isinstance(node, ast.Constant) and isinstance(node.value, str):

@@ -45,7 +45,7 @@ LAYERS = (
         "disk",
         "moved",
         "helpers",
-        "matched_texts",
+        "remedies",
     },
 )
 """A package imports only from the layers below its own. The lowest layer may import from itself."""
@@ -82,7 +82,7 @@ OF_CLIENTS = {
     "reasons",
     "codec",
     "moved",
-    "matched_texts",
+    "remedies",
     "helpers",
 }
 """The only packages that the client may load, because it runs in other people's programs."""
@@ -204,7 +204,7 @@ CLASSIFIERS = {
     "errors.kind_of": "the errors of coord and etcd",
     "etcd.status._text_of": "coord's errors, for the clients of etcd",
     "node.snapshots.receiver.rejection_of": "the refusal of a snapshot",
-    "observe.explain.old_texts": "the logs of releases whose reasons have no code",
+    "observe.explain.uncoded_reasons": "the logs of releases whose reasons have no code",
     "runtime.on_asyncio.scopes": "anyio's cancellations",
     "store.lmdb.env.translate": "the errors of LMDB",
     "tools.bucket.answers": "the errors of obstore",

@@ -27,11 +27,11 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Final, Protocol
 
-from coord import matched_texts
 from coord.errors import DataDirBusyError, DataDirError, DiskError, DiskFullError
 from coord.helpers.ownership import give_to_owner, giving_to, new_owner, node_owner
 from coord.limits import MIB
 from coord.reasons import Reason, ReasonCode
+from coord.remedies import Remedy, advice, joined
 
 DIRECTORY_MODE: Final = 0o700
 FILE_MODE: Final = 0o600
@@ -241,7 +241,12 @@ def remedy_for(cause: BaseException | None) -> str:
                 "another user, for example after a start with sudo, change their owner with chown"
             )
         case errno.EROFS:
-            return f"; {matched_texts.MOUNT_FOR_WRITING}= of the systemd unit"
+            return joined(
+                "; ",
+                advice(
+                    Remedy.MOUNT_FOR_WRITING, "mount it for writing, and name it in ReadWritePaths= of the systemd unit"
+                ),
+            )
         case errno.ENOENT | errno.ENOTDIR | errno.ELOOP:
             return "; mount or create the directory, or choose another one"
         case _:

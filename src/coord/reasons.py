@@ -6,6 +6,7 @@ from enum import StrEnum
 from typing import Self
 
 from coord.errors import ConfigError
+from coord.remedies import Message
 
 
 class ReasonCode(StrEnum):
@@ -37,7 +38,7 @@ class ReasonCode(StrEnum):
     DISK_FULL = "disk-full"
 
 
-class Reason(str):
+class Reason(Message):
     """A string that also carries a `ReasonCode`.
 
     It can be passed wherever a `str` is expected, so only the code that creates it and the logger need to know about
@@ -51,16 +52,6 @@ class Reason(str):
         reason = super().__new__(cls, text)
         reason.code = code
         return reason
-
-    def __str__(self) -> str:
-        # Return this object rather than a plain copy, so that `str(error)` still carries the code if an exception's
-        # message is a `Reason`.
-        return self
-
-    def __reduce__(self) -> tuple[type[Self], tuple[str, ReasonCode | None]]:
-        # Pickle's older protocols call `str()` to get the plain text, which returns this same object and would recurse.
-        # Slicing gives a plain `str`.
-        return type(self), (self[:], self.code)
 
 
 def code_of(reason: object) -> ReasonCode | None:

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from coord import matched_texts
 from coord.observe.explain.logs import RiskyAdvice
 from coord.observe.explain.rules.starts import waiting_starts
 from coord.observe.explain.wording import _CHECK, _LOSES_DATA
+from coord.remedies import Remedy, advice
 from coord.tools.kubernetes.advice import _REMEDIES, Advice
 from coord.tools.kubernetes.release import Release
 from tests.observe.test_explain_evidence import Scene, read
@@ -26,7 +26,7 @@ RISKY = {
         "replace the member with 'coord member remove'",
         "run 'coord recover --resume",
     ],
-    "node/storage/hash_check.py": ["replace the others, then run"],
+    "node/storage/hash_check.py": ["replace it", "replace the others"],
     "node/successors/succession.py": ["'coord recover' makes a cluster of this member"],
     "node/trust/own_key.py": ["replace the member with 'coord invite --replace"],
     "observe/events.py": ["keep that one, and replace the others"],
@@ -45,8 +45,8 @@ RISKY = {
 @pytest.mark.parametrize("file", RISKY)
 def test_the_risky_advice_of_a_node_is_recognized(file: str) -> None:
     written = "\n".join(texts_of(SOURCE / file))
-    assert [advice for advice in RISKY[file] if advice not in written] == []
-    assert [advice for advice in RISKY[file] if not _LOSES_DATA.search(advice)] == []
+    assert [one for one in RISKY[file] if one not in written] == []
+    assert [one for one in RISKY[file] if not _LOSES_DATA.search(one)] == []
 
 
 def test_so_is_all_advice_to_delete_the_volume_of_a_pod() -> None:
@@ -56,10 +56,11 @@ def test_so_is_all_advice_to_delete_the_volume_of_a_pod() -> None:
 
 
 @pytest.mark.parametrize(
-    ("for_hosts", "is_risky"), [(matched_texts.REMOVE_IT, True), (matched_texts.CORRECT_PEER_URLS, False)]
+    ("remedy", "is_risky"), [(Remedy.EMPTY_NAMED_MEMBERS, True), (Remedy.CORRECT_PEER_URLS, False)]
 )
-def test_the_quoted_advice_of_a_pod_needs_a_check_if_it_deletes_a_volume(for_hosts: str, is_risky: bool) -> None:
-    reason = Advice(Release("locks", "infra"), "locks-1", lambda: 3).reword(for_hosts)
+def test_the_quoted_advice_of_a_pod_needs_a_check_if_it_deletes_a_volume(remedy: Remedy, is_risky: bool) -> None:
+    pod = Advice(Release("locks", "infra"), "locks-1", lambda: 3)
+    reason = pod.in_fields("peer.hello.refused", {"reason": advice(remedy, "do this on the host")})["reason"]
     scene = Scene()
     scene.say(1, "peer.hello.refused", name="n3", code="other-incarnation", reason=reason)
     (refusal,) = read(scene.lines)[0]

@@ -10,7 +10,7 @@ import pytest
 
 from coord.errors import ConfigError, DataDirError
 from coord.observe.explain.explainer import Explainer
-from coord.observe.explain.old_texts import translated
+from coord.observe.explain.uncoded_reasons import translated
 from coord.observe.log import RecordingLog
 from coord.reasons import Reason, ReasonCode, code_of
 from coord.transport.link import LinkClosed, LinkEnd
@@ -47,7 +47,7 @@ def test_the_code_counts_and_not_the_words() -> None:
     assert explain([dropped | {"reason": "it does not read", "reason_code": "of-a-later-release"}]) == []
 
 
-def test_old_texts_give_their_numbers_and_names() -> None:
+def test_uncoded_reasons_give_their_numbers_and_names() -> None:
     assert translated("peer.link.lost", {"reason": "silent for 7.5 s"})["silent_ms"] == 7500
     assert translated("client.change.made", {"detail": "lease 5, to break the lock a/5 with fence 9"})["lock"] == "a/5"
 

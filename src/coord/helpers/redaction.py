@@ -10,6 +10,8 @@ import re
 from typing import Final
 
 HIDDEN: Final = "…"
+PROFILE_START: Final = "# A profile "
+"""Begins the file of a profile. `_PROFILE` knows these words in Base64, also in released commands: keep them."""
 _WORD_CHARACTERS_MIN: Final = 40
 """Join tokens and lines of base64 are longer than this, so a text without a longer word cannot contain either."""
 _KEY: Final = (

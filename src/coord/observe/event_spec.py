@@ -17,6 +17,8 @@ TEXT_CHARACTERS_MAX: Final = 1_000
 """Longer text fields are truncated, so that a log line stays small enough to be written to a pipe atomically."""
 KEY_BYTES_SHOWN: Final = 128
 LIST_ITEMS_SHOWN: Final = 64
+WITHOUT_LOCKS: Final = " without locks"
+"""Ends the `kind` of suppressed lines about leases that held no lock. `coord explain` looks for these words."""
 
 
 class Level(IntEnum):

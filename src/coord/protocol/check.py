@@ -13,7 +13,7 @@ from functools import partial
 from typing import Any, Final
 
 from coord import errors
-from coord.errors import ApiError, InvalidArgument, Unimplemented
+from coord.errors import BAD_LEASE_ID, ApiError, InvalidArgument, Unimplemented
 from coord.limits import (
     FINGERPRINT_BYTES,
     IMPORT_PART_WRITES_MAX,
@@ -24,7 +24,6 @@ from coord.limits import (
     TXN_DEPTH_MAX,
     USER_NAME_BYTES_MAX,
 )
-from coord.matched_texts import BAD_LEASE_ID
 from coord.protocol.counters import counter_of
 from coord.protocol.features import ADDS, NEWEST
 from coord.protocol.fields import BYTES, INT, UINT, Field, check_fields, name_of

@@ -17,12 +17,12 @@ from typing import Any, Final
 from attrs import define, evolve, field, frozen
 from crc32c import crc32c
 
-from coord import matched_texts
 from coord.codec import decode, encode
 from coord.disk import Disk, Lock, remove_if_there
 from coord.errors import DamageError, DataDirError, DataDirSettingError, DecodeError, DiskFullError, NodeError
 from coord.observe.stalls import disk_wait
 from coord.protocol.features import NAMED_RELEASE, NEWEST, RELEASES, why_unreadable
+from coord.remedies import Remedy, advice, joined
 from coord.store.lineage import LINEAGE_FORMAT, Lineage
 from coord.store.peer_history import HISTORY_FORMAT, PeerHistory
 from coord.wal.recovery import clear, is_unused, read_log
@@ -73,10 +73,11 @@ OWN_NAMES: Final = frozenset(
 ETCD_DATABASE: Final = Path("member", "snap", "db")
 """Where etcd keeps its data in a data directory."""
 
-REJOIN_REMEDY: Final = (
-    f"{matched_texts.REMOVE_THIS_MEMBER} add it again, but only while the other members have a leader (in a "
+_REJOIN: Final = advice(
+    Remedy.REPLACE_DAMAGED_DATA,
+    "remove this member from the cluster and add it again, but only while the other members have a leader (in a "
     "single-node cluster, restore a backup instead). Move its data directory aside and keep it, because it may be the "
-    "last copy"
+    "last copy",
 )
 
 
@@ -481,13 +482,18 @@ def _read_identity(disk: Disk, path: Path, knows: int, *, ignores_others: bool =
                 f"a restore to {path} is still running, or was interrupted: wait for it, or run it again"
             )
         if others:
-            raise DamageError(
+            problem = (
                 f"{path} contains {', '.join(others[:3])} but no {IDENTITY_NAME} file, so it is not a complete data "
-                f"directory; {matched_texts.CHECK_DATA_DIR} {IDENTITY_NAME} back if it was moved. A new member needs "
-                "an empty directory. If this member has lost the file, move the directory aside, and while the other "
-                "members have a leader, remove the member from the cluster and add it again (in a single-node "
-                "cluster, restore a backup instead)"
+                "directory; "
             )
+            remedy = advice(
+                Remedy.CHECK_DATA_DIR,
+                f"check --data-dir, and put {IDENTITY_NAME} back if it was moved. A new member needs an empty "
+                "directory. If this member has lost the file, move the directory aside, and while the other members "
+                "have a leader, remove the member from the cluster and add it again (in a single-node cluster, restore "
+                "a backup instead)",
+            )
+            raise DamageError(joined(problem, remedy))
         return None
     found, *items = _read(disk, path / IDENTITY_NAME)
     try:
@@ -552,7 +558,7 @@ def _read(disk: Disk, path: Path) -> list[Any]:
 
 
 def _damage(path: Path) -> DamageError:
-    return DamageError(f"{path} is corrupt: {REJOIN_REMEDY}")
+    return DamageError(joined(f"{path} is corrupt: ", _REJOIN))
 
 
 def _check_owner(path: Path, found: Identity, token_sha256: bytes) -> None:

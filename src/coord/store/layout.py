@@ -13,9 +13,9 @@ from typing import Final
 
 from crc32c import crc32c
 
-from coord import matched_texts
 from coord.errors import DamageError
 from coord.mvcc.backend import Table
+from coord.remedies import Remedy, advice, joined
 
 STORE_FORMAT: Final = 1
 """Increased when the format below changes. An older release refuses a newer store."""
@@ -38,10 +38,16 @@ _VALUE: Final = slice(CHECKSUM_BYTES, None)
 _APPLIED: Final = Struct(">QQ")
 _FORMAT: Final = Struct(">I")
 
-REMEDY: Final = (
-    f"this member's data is corrupt: {matched_texts.COPY_THEN_REMOVE} the member and add it again with an empty data "
-    "directory, but only while the other members have a leader (in a single-node cluster, restore a backup instead)"
+_REPLACE: Final = advice(
+    Remedy.REPLACE_DAMAGED_DATA,
+    "keep a copy of its data directory, then remove the member and add it again with an empty data directory, but only "
+    "while the other members have a leader (in a single-node cluster, restore a backup instead)",
 )
+
+
+def corrupt_store(found: str) -> DamageError:
+    """Return the error for a damaged store: what was found, and what to do."""
+    return DamageError(joined(f"{found}; this member's data is corrupt: ", _REPLACE))
 
 
 def seal_value(key: bytes, value: bytes) -> bytes:
@@ -90,7 +96,7 @@ def damage(name: str, key: bytes) -> DamageError:
     """Return the error for a damaged value."""
     is_record = name == RECORDS and len(key) == RECORD_KEY.size
     where = "record {}.{}".format(*RECORD_KEY.unpack(key)) if is_record else f"row {key[:64]!r}"
-    return DamageError(f"store database {name}: the checksum of {where} is wrong; {REMEDY}")
+    return corrupt_store(f"store database {name}: the checksum of {where} is wrong")
 
 
 def check_count(name: str, found: int, written: int) -> None:
@@ -99,18 +105,18 @@ def check_count(name: str, found: int, written: int) -> None:
     Checksums cannot detect a lost pair, because none of them covers an LMDB page's list of pairs.
     """
     if found != written:
-        raise DamageError(f"store database {name}: {found} entries can be read, but it should have {written}; {REMEDY}")
+        raise corrupt_store(f"store database {name}: {found} entries can be read, but it should have {written}")
 
 
 def disorder(name: str) -> DamageError:
     """Return the error for a database whose keys are out of order, which means that an LMDB page is damaged."""
-    return DamageError(f"store database {name}: its keys are out of order; {REMEDY}")
+    return corrupt_store(f"store database {name}: its keys are out of order")
 
 
 def missing(key: int) -> DamageError:
     """Return the error for a record that is in the key index, but not in the store."""
-    return DamageError(
-        f"the store is missing record {key >> 32}.{key & 0xFFFFFFFF}, although its key index refers to it; {REMEDY}"
+    return corrupt_store(
+        f"the store is missing record {key >> 32}.{key & 0xFFFFFFFF}, although its key index refers to it"
     )
 
 

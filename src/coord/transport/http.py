@@ -26,8 +26,8 @@ import trio
 from attrs import define, field, frozen
 from websockets.utils import accept_key
 
-from coord import matched_texts
 from coord.config.addresses import is_certified
+from coord.errors import TAKES_NO_CERTIFICATE, TAKES_ONLY_TLS, WANTS_CERTIFICATE
 from coord.limits import CLOSE_TIMEOUT_S, FRAME_BYTES_MAX, HANDSHAKE_TIMEOUT_S, HTTP_HEAD_BYTES_MAX, PROGRESS_BYTES
 from coord.reasons import Reason, ReasonCode
 from coord.transport.http2.events import Called, Ended, Requested
@@ -158,13 +158,13 @@ class AllowedNames:
         if self.hosts and self.hosts.isdisjoint(_host_names(hosts)):
             named = ", ".join(sorted(hosts)) or "no host"
             text = (
-                f"this node {matched_texts.TAKES_NO_CERTIFICATE} for {named}, because it accepts only the hosts listed "
+                f"this node {TAKES_NO_CERTIFICATE} for {named}, because it accepts only the hosts listed "
                 f"in {self.flags}-hostname"
             )
             raise RefusedError(403, Reason(text, ReasonCode.TLS_SETTINGS))
         if self.common_names and common_name not in self.common_names:
             text = (
-                f"this node {matched_texts.TAKES_NO_CERTIFICATE} with the common name {common_name!r}, because it "
+                f"this node {TAKES_NO_CERTIFICATE} with the common name {common_name!r}, because it "
                 f"accepts only the names listed in {self.flags}-cn"
             )
             raise RefusedError(403, Reason(text, ReasonCode.TLS_SETTINGS))
@@ -272,7 +272,7 @@ class Router:
             if not head:
                 return None
             if not self.allows_plain and not isinstance(sock, TlsSocket):
-                raise RefusedError(400, f"this port {matched_texts.TAKES_ONLY_TLS}: use https://")
+                raise RefusedError(400, f"this port {TAKES_ONLY_TLS}: use https://")
             if head == _HTTP2_PREFACE or (isinstance(sock, TlsSocket) and sock.has_chosen_http2):
                 return await self._route_http2(sock, head + received)
             await self._check_key(sock)
@@ -417,7 +417,7 @@ class Router:
         if isinstance(sock, TlsSocket) and (names := sock.names()) is not None:
             self.allowed.check(names, sock.common_name())
         elif self.requires_certificate and not self.waives_certificate():
-            text = f"this node {matched_texts.WANTS_CERTIFICATE} from each client: specify one with --cert and --key"
+            text = f"this node {WANTS_CERTIFICATE} from each client: specify one with --cert and --key"
             raise RefusedError(403, Reason(text, ReasonCode.TLS_SETTINGS))
 
     def _check_host_and_origin(self, request: HttpRequest, sock: socket.socket) -> None:

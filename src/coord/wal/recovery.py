@@ -17,6 +17,7 @@ from coord.disk import Disk, File
 from coord.errors import DamageError, DataDirError
 from coord.limits import WAL_BLOCK_BYTES, WAL_SEGMENT_BYTES
 from coord.raft.types import Entry, HardState
+from coord.remedies import joined
 from coord.wal.batch import Batch, SnapshotMark
 from coord.wal.files import SegmentFiles, clear_tail
 from coord.wal.log import SegmentInfo, Wal
@@ -71,10 +72,11 @@ class Recovery:
         The log must reach back to what the store holds, and the store must not be ahead of its log (S3).
         """
         if not self.start_index <= applied <= self.last_index:
-            raise DamageError(
+            found = (
                 f"the write-ahead log contains entries {self.start_index + 1} to {self.last_index}, but the store has "
-                f"applied entries up to {applied}: the log and the store do not belong together. {REMEDY}"
+                f"applied entries up to {applied}: the log and the store do not belong together. "
             )
+            raise DamageError(joined(found, REMEDY))
 
 
 def read_log(disk: Disk, directory: Path, member: int) -> Recovery:

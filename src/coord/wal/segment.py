@@ -15,10 +15,10 @@ from typing import Final
 from attrs import field, frozen
 from crc32c import crc32c
 
-from coord import matched_texts
 from coord.errors import DamageError, DataDirError
 from coord.limits import MIB, WAL_BLOCK_BYTES
 from coord.raft.types import HardState
+from coord.remedies import Remedy, advice, joined
 from coord.wal.batch import Batch, MalformedBatch, names_segment, read_batch
 
 FORMAT_VERSION: Final = 1
@@ -33,16 +33,19 @@ _FIELDS: Final = struct.Struct("<QQQIIQQQQQQ")
 _NAME: Final = re.compile(r"([0-9a-f]{16})\.wal")
 _SPARE_NAME: Final = re.compile(r"spare-([0-9a-f]{8})\.tmp")
 
-REMEDY: Final = (
-    f"Do not edit or remove the log's files: acknowledged writes would be lost. {matched_texts.RESTORE_FROM_OTHERS} "
-    "only while they have a leader: remove it from the cluster, move its data directory aside, and add it again. If it "
-    "is the only member, move the directory aside and restore a backup."
+REMEDY: Final = joined(
+    "Do not edit or remove the log's files: acknowledged writes would be lost. ",
+    advice(
+        Remedy.REPLACE_DAMAGED_LOG,
+        "Restore this member from the others only while they have a leader: remove it from the cluster, move its data "
+        "directory aside, and add it again. If it is the only member, move the directory aside and restore a backup.",
+    ),
 )
 
 
 def damage(path: object, offset: int, found: str) -> DamageError:
     """Return the error for damaged bytes: where they are, what is wrong, and what to do."""
-    return DamageError(f"the write-ahead log is corrupt at {path}, offset {offset}: {found}. {REMEDY}")
+    return DamageError(joined(f"the write-ahead log is corrupt at {path}, offset {offset}: {found}. ", REMEDY))
 
 
 def segment_name(number: int) -> str:

@@ -19,6 +19,7 @@ from coord.observe.events import check_event
 from coord.protocol.entries import Member, Membership, encode_cluster, encode_entry, encode_members, initial_member_id
 from coord.protocol.ops import EntryKind, Method
 from coord.raft.types import Configuration
+from coord.remedies import Remedy, split_advice
 from coord.types import Role
 from simulators.stores.memory_backend import MemoryBackend
 from tests.node.fake_context import fake_context
@@ -407,6 +408,7 @@ def test_add_is_refused_while_a_voter_is_missing() -> None:
     rig.raft.inactive.add(N2)
     assert rig.refused(ADD, ["http://n4:7380"]).startswith("Unavailable: etcdserver: unhealthy cluster: n2 cannot be")
     assert rig.logged("refused")[0]["change"] == "member_add"
+    assert split_advice(rig.logged("refused")[0]["reason"])[1] is Remedy.REMOVE_DEAD_MEMBER
 
 
 def test_add_is_refused_while_too_few_have_started() -> None:

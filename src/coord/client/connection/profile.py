@@ -10,8 +10,7 @@ from typing import TYPE_CHECKING, Any, Final
 from attrs import evolve, field, frozen
 
 from coord.client.connection.endpoints import parse_endpoints
-from coord.helpers.redaction import hide_login, redact, redacted_repr, refuse_secret
-from coord.matched_texts import PROFILE_START
+from coord.helpers.redaction import PROFILE_START, hide_login, redact, redacted_repr, refuse_secret
 
 if TYPE_CHECKING:
     from pathlib import Path

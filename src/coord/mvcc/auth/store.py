@@ -14,9 +14,11 @@ from typing import Any, Final
 
 from attrs import define, evolve, field, frozen
 
-from coord import matched_texts
 from coord.codec import encode
 from coord.errors import (
+    NEEDS_ROLE,
+    SESSION_OF_OTHER_USER,
+    UNREGISTERED_KEY,
     ApiError,
     Code,
     FailedPrecondition,
@@ -108,7 +110,7 @@ def invalid_token() -> ApiError:
 def unregistered_key(name: str) -> ApiError:
     """Return the error for a certificate with an unregistered key. Clients match on "takes no certificate"."""
     return Unauthenticated(
-        f"coord: the cluster {matched_texts.UNREGISTERED_KEY}, and the key of this certificate for {name!r} is not "
+        f"coord: the cluster {UNREGISTERED_KEY}, and the key of this certificate for {name!r} is not "
         "registered: run 'coord cert register FILE'; a removed host must join again"
     )
 
@@ -225,16 +227,16 @@ class AuthStore:
         elif privilege is Privilege.ANYBODY or (name and code in _FOR_ANY_NAME) or self._is_root(name):
             return
         elif privilege is Privilege.COPY and not self._has_builtin_backup(name):
-            raise _denied(name, f"a {SHAPES[code].name.replace('_', ' ')}{matched_texts.NEEDS_ROLE}{BACKUP}")
+            raise _denied(name, f"a {SHAPES[code].name.replace('_', ' ')}{NEEDS_ROLE}{BACKUP}")
         elif privilege is Privilege.ROOT:
             what = f"request {code}" if shape is None else shape.name.replace("_", " ")
-            raise _denied(name, f"{what}{matched_texts.NEEDS_ROLE}{ROOT}")
+            raise _denied(name, f"{what}{NEEDS_ROLE}{ROOT}")
         elif privilege is Privilege.OWN:
             own = self.users[name].roles if code == Method.ROLE_GET else (name,)
             if not arguments or arguments[0] not in own:
                 raise _denied(
                     name,
-                    f"viewing other users, or roles that this user does not have,{matched_texts.NEEDS_ROLE}{ROOT}",
+                    f"viewing other users, or roles that this user does not have,{NEEDS_ROLE}{ROOT}",
                 )
 
     def _check_access(self, name: str, code: int, arguments: list[Any], guard: list[Any] | None) -> None:
@@ -262,7 +264,7 @@ class AuthStore:
         leases = self.leases
         for _, lease in leased(op, arguments) if leases.sessions else ():
             if leases.sessions.get(lease, name) != name and not leases.key_count(lease) and not self._is_root(name):
-                raise _denied(name, f"lease {lease:x}{matched_texts.SESSION_OF_OTHER_USER}")
+                raise _denied(name, f"lease {lease:x}{SESSION_OF_OTHER_USER}")
 
     def prepare(self, name: str, code: int, arguments: list[Any], budget: SliceBudget) -> Steps[None]:
         """Do the slow parts of a request's permission check ahead of `check`, yielding to the event loop (S39).
@@ -304,7 +306,7 @@ class AuthStore:
     def check_root(self, name: str, what: str) -> None:
         """Check that a user has the role `root`. Raises `ApiError`."""
         if not self._is_root(name):
-            raise _denied(name, f"{what}{matched_texts.NEEDS_ROLE}{ROOT}")
+            raise _denied(name, f"{what}{NEEDS_ROLE}{ROOT}")
 
     def check_reading(self, name: str, lease: int, keys: Sequence[bytes], budget: SliceBudget) -> Steps[None]:
         """Check in slices that a user may read `keys`, the keys of `lease`. Raises `PermissionDenied`."""

@@ -15,14 +15,13 @@ from typing import Final
 from attrs import define
 
 from coord.limits import EXPIRY_LOCKS_EXAMINED
-from coord.matched_texts import WITHOUT_LOCKS
 from coord.mvcc.index.key_index import CREATE
 from coord.mvcc.machine import StateMachine
 from coord.mvcc.sessions.owners import owned_by
 from coord.node.clients.connected import users_of
 from coord.node.core.line_rates import LineRates
 from coord.node.core.ports import ConnectedClient, Log
-from coord.observe.event_spec import LIST_ITEMS_SHOWN
+from coord.observe.event_spec import LIST_ITEMS_SHOWN, WITHOUT_LOCKS
 from coord.protocol.locks import contender_key
 
 _CLOSED: Final = "lease.connection.closed"

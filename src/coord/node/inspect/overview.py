@@ -14,7 +14,6 @@ from typing import Any, Final
 
 from attrs import define, field
 
-from coord import matched_texts
 from coord.errors import ApiError, DecodeError
 from coord.node.core.ports import Sink
 from coord.node.core.request import Request
@@ -26,6 +25,7 @@ from coord.node.peers.fan_out import NO_ANSWER, NO_LINK, Answer
 from coord.node.peers.round_trips import RoundTrips, to_quorum_s
 from coord.observe.explain.present import Present, problem_of
 from coord.observe.log import Log
+from coord.protocol.clock_skew import AHEAD, BEHIND, skew_warning
 from coord.protocol.ops import Method
 from coord.types import AlarmType, Role
 
@@ -181,13 +181,13 @@ class Overview:
         # The report was created some time between our request and now. Only a timestamp outside that interval counts as
         # skew, so that a slow answer is never mistaken for a wrong clock.
         skew_ms, side = max(
-            (report.now_ms - self._now_ms(), matched_texts.CLOCK_AHEAD),
-            (asked_ms - report.now_ms, matched_texts.CLOCK_BEHIND),
+            (report.now_ms - self._now_ms(), AHEAD),
+            (asked_ms - report.now_ms, BEHIND),
         )
         if skew_ms <= _CLOCK_SKEW_MS_MAX:
             return report.warnings
         # Clients also parse the number and its unit: see `client/recipes/workers/once/clock_skew.py`.
-        skew = f"{matched_texts.CLOCK_IS}{skew_ms / 1000:.0f} s {side} that of {self.node.name}"
+        skew = skew_warning(skew_ms, side, self.node.name)
         return [*report.warnings, f"{skew}, so the timestamps of revisions may be wrong"]
 
     def _round_trips(self, member: int, measured: RoundTrips, members: list[Heard]) -> list[Any]:

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from typing import Any
 
-from coord import __version__, errors, matched_texts
+from coord import __version__, errors
 from coord.errors import ApiError, Unavailable
 from coord.node.core.states import TABLE, Check, State
 from coord.node.node import Node
+from coord.remedies import Remedy, advice, joined
 from coord.types import AlarmType, Role
 
 
@@ -76,12 +77,14 @@ def _corrupt_remedy(node: Node) -> str:
     if not names:
         return f"the member whose data differed is no longer in the cluster: run {disarm}"
     if len(names) * 2 < len(members):
-        return (
-            f"{', '.join(names)} has different data than the other members: {matched_texts.REPLACE_IT_THEN_RUN} "
-            f"{disarm}"
+        return joined(
+            f"{', '.join(names)} has different data than the other members: ",
+            advice(Remedy.REPLACE_AND_DISARM, f"replace it, then run {disarm}"),
         )
-    remedy = f"find out which member has the correct data, {matched_texts.REPLACE_OTHERS_THEN_RUN} {disarm}"
-    return f"{', '.join(names)} have different data, and no majority agrees: {remedy}"
+    return joined(
+        f"{', '.join(names)} have different data, and no majority agrees: find out which member has the correct data, ",
+        advice(Remedy.REPLACE_AND_DISARM, f"replace the others, then run {disarm}"),
+    )
 
 
 def why_stalled(node: Node, stall_s: float) -> dict[str, object]:

@@ -14,6 +14,7 @@ from coord.errors import DataDirError
 from coord.protocol.peer.hello import Refusal, RefusalCode
 from coord.raft.types import Configuration
 from coord.reasons import Reason, ReasonCode
+from coord.remedies import joined
 
 _DATA_DIR_CODES = {
     RefusalCode.OTHER_INCARNATION: ReasonCode.OTHER_DIRECTORY,
@@ -53,5 +54,5 @@ class Refusals:
         others = self.configuration().all_voters - {self.member_id}
         against = [self._refusals[member] for member in sorted(others & self._refusals.keys())]
         if len(against) > len(others) // 2:
-            text = f"{len(against)} of {len(others)} other voters refuse this member: {against[0].text}"
+            text = joined(f"{len(against)} of {len(others)} other voters refuse this member: ", against[0].text)
             raise DataDirError(Reason(text, _DATA_DIR_CODES[against[0].code]))

@@ -22,7 +22,6 @@ from coord.limits import (
     EXPIRY_CONTENDERS_EXAMINED,
     EXPIRY_LOCKS_EXAMINED,
 )
-from coord.matched_texts import WITHOUT_LOCKS
 from coord.mvcc.index.key_index import CREATE
 from coord.mvcc.machine import StateMachine
 from coord.mvcc.sessions.lock_rules import is_of_etcd_client, obstacles
@@ -32,6 +31,7 @@ from coord.mvcc.slicing import SliceBudget, run, slice_keys
 from coord.node.core.line_rates import LineRates
 from coord.node.core.ports import Log
 from coord.node.leases.losses import Losses
+from coord.observe.event_spec import WITHOUT_LOCKS
 from coord.protocol.locks import contender_key, prefix_of
 from coord.types import Holder, program_of
 

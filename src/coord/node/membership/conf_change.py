@@ -12,12 +12,12 @@ from typing import Any, Final, NamedTuple
 
 from attrs import evolve, frozen
 
-from coord import matched_texts
 from coord.config.addresses import parse_url
 from coord.errors import ApiError, Code, FailedPrecondition, InvalidArgument, NotFound, Unavailable
 from coord.limits import LEARNER_LAG_ENTRIES_MAX, LEARNERS_MAX, PEER_URLS_MAX
 from coord.protocol.check import check_fingerprint
 from coord.protocol.entries import Member, Membership
+from coord.remedies import Remedy, advice, joined
 
 Introduced = tuple[int, str, tuple[str, ...]]
 """`(incarnation, name, client URLs)`, from a member's hello."""
@@ -41,7 +41,7 @@ class NotLeader(FailedPrecondition):
 
 def unhealthy(why: str) -> ApiError:
     """Return the error for a membership change that is unsafe because too few voters are reachable."""
-    return Unavailable(f"etcdserver: unhealthy cluster: {why}")
+    return Unavailable(joined("etcdserver: unhealthy cluster: ", why))
 
 
 def bad_transferee(why: str = "") -> ApiError:
@@ -120,8 +120,8 @@ def add(view: View, peer_urls: Sequence[Any], is_learner: bool, new_id: Callable
     # A learner may be added while a minority of voters is unreachable. A learner does not affect the quorum, and its
     # later promotion adds a reachable voter, which cannot cost the quorum either.
     if missing and (not is_learner or 2 * len(missing) >= len(view.voters)):
-        remedy = f"{matched_texts.REMOVE_DEAD_MEMBER}, but if the member will come back, wait for it instead"
-        raise unhealthy(f"{_names(missing)} cannot be reached; {remedy}")
+        remedy = "remove a dead member before adding another, but if the member will come back, wait for it instead"
+        raise unhealthy(joined(f"{_names(missing)} cannot be reached; ", advice(Remedy.REMOVE_DEAD_MEMBER, remedy)))
     _check_unused(membership, urls, 0)
     if sum(member.is_learner for member in membership.members) >= LEARNERS_MAX:
         raise FailedPrecondition("etcdserver: too many learner members in cluster")

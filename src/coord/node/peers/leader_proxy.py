@@ -11,9 +11,9 @@ from typing import Final
 
 from attrs import define, field
 
-from coord import errors, matched_texts
+from coord import errors
 from coord.codec import decode, uint
-from coord.errors import ApiError, OutcomeUnknown, Unimplemented
+from coord.errors import LINK_BROKE, UNKNOWN_METHOD, ApiError, OutcomeUnknown, Unimplemented
 from coord.limits import READ_SMALL_BYTES, READS_PENDING_MAX
 from coord.node.core.context import Part
 from coord.node.core.ports import Refused, Sink
@@ -31,7 +31,7 @@ IDEMPOTENT: Final = methods_with(Trait.TO_LEADER)
 
 _IS_ERROR: Final = 0x84
 
-_LOST = OutcomeUnknown(f"etcdserver: {matched_texts.LINK_BROKE}: the change may still take effect")
+_LOST = OutcomeUnknown(f"etcdserver: {LINK_BROKE}: the change may still take effect")
 _TIMED_OUT = OutcomeUnknown("etcdserver: request timed out: the change may still take effect")
 
 
@@ -195,7 +195,7 @@ class LeaderProxy(Part):
                     call.id,
                     0,
                     Unimplemented(
-                        f"{matched_texts.UNKNOWN_METHOD}{call.method} in the leader's release of coord: the leader "
+                        f"{UNKNOWN_METHOD}{call.method} in the leader's release of coord: the leader "
                         "probably runs an older release than this request requires"
                     ),
                 ),

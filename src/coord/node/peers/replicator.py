@@ -31,6 +31,7 @@ from coord.observe.metrics import ROUND_TRIP_BUCKETS_S, Histogram
 from coord.protocol.peer.frames import encode_frame
 from coord.protocol.peer.hello import Purpose, Refusal, RefusalCode
 from coord.protocol.peer.messages import Append, Call, PeerMessage, Propose
+from coord.remedies import joined
 from coord.transport.link import CLOSE_GOING_AWAY, CLOSE_PROTOCOL_ERROR, Link, LinkClosed, LinkEnd, LinkFailed
 
 BREAK_CHECK_S: Final = 0.3
@@ -46,7 +47,7 @@ NO_LONGER_A_MEMBER: Final = "no longer a member"
 _NODE_STOPS: Final = "the node stops"
 _NODE_FAILED: Final = "the node has failed"
 """Do not reword these three close reasons. The other member logs them without a `reason_code`, so `coord explain`
-compares them whole: see `observe/explain/old_texts.py`."""
+compares them whole: see `observe/explain/uncoded_reasons.py`."""
 _MESSAGE_BYTES: Final = 64
 _ITEM_BYTES: Final = PEER_FRAME_BYTES // CBOR_ITEMS_MAX
 """The frame size charged for each byte of a call's arguments. Every byte can be a separate CBOR item, and the receiver
@@ -61,7 +62,7 @@ class HelloRefused(LinkFailed):
     """
 
     def __init__(self, url: str, refusal: Refusal, *, is_theirs: bool) -> None:
-        super().__init__(f"{url}: {refusal.text}")
+        super().__init__(joined(f"{url}: ", refusal.text))
         self.refusal = refusal
         self.is_theirs = is_theirs
         self.is_answer = refusal.code in ROLLBACK_CODES or refusal.evidence is not None

@@ -12,13 +12,13 @@ from typing import Final
 
 from attrs import define, evolve, field, frozen
 
-from coord import matched_texts
 from coord.disk import remedy_for
-from coord.errors import NodeError
+from coord.errors import ARCHIVE, ARCHIVE_LACKS, NodeError
 from coord.limits import ARCHIVE_CHUNK_BYTES, ARCHIVE_INTERVAL_S, ARCHIVE_PENDING_BYTES_MAX
 from coord.node.core.context import Part
 from coord.node.core.ports import Worker
 from coord.raft.types import Entry
+from coord.remedies import joined
 from coord.wal.archive.file import EntryChunk, Fingerprint, Origin, fingerprint
 from coord.wal.archive.writer import ArchiveWriter, find_end
 
@@ -270,12 +270,12 @@ class Archiver(Part):
         if not isinstance(error, NodeError):
             raise error
         self._next_try_at = self.clock() + _RETRY_S
-        self._report_failure(f"{error}{remedy_for(error.__cause__)}")
+        self._report_failure(joined(str(error), remedy_for(error.__cause__)))
         return False
 
     def _report_failure(self, why: str) -> None:
         self.log("archive.disk.failed", error=why)
-        self.warnings[FAILING] = f"{matched_texts.ARCHIVE} of the Raft log is falling behind: {why}"
+        self.warnings[FAILING] = f"{ARCHIVE} of the Raft log is falling behind: {why}"
 
     def _drop_waiting(self) -> None:
         """Discard the queued chunks and report a gap, because too many have piled up behind a slow or failing disk."""
@@ -294,6 +294,6 @@ class Archiver(Part):
         self.log("archive.entries.missing", first_index=first, last_index=last, reason=reason)
         self._gap_warning_until = self.clock() + _GAP_WARNING_S
         self.warnings[GAP] = (
-            f"{matched_texts.ARCHIVE} of this member{matched_texts.ARCHIVE_LACKS} log entries {first} to {last}, "
+            f"{ARCHIVE} of this member{ARCHIVE_LACKS} log entries {first} to {last}, "
             f"because {reason}: make a new backup, or keep the archives of other members"
         )

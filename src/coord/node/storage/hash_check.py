@@ -13,7 +13,6 @@ from typing import Final
 
 from attrs import define, evolve, field, frozen
 
-from coord import matched_texts
 from coord.codec import encode
 from coord.limits import (
     HASH_CHECK_INTERVAL_S_DEFAULT,
@@ -30,6 +29,7 @@ from coord.protocol.entries import HashRequest, encode_entry, encode_hash_reques
 from coord.protocol.features import USERS
 from coord.protocol.ops import AlarmAction, EntryKind
 from coord.protocol.peer.messages import HashReport
+from coord.remedies import Remedy, advice, joined
 from coord.types import AlarmType
 
 _CORRUPT: Final = int(AlarmType.CORRUPT)
@@ -348,10 +348,11 @@ class HashCheck(Part):
             return
         body = encode([int(AlarmAction.ACTIVATE), member, _CORRUPT])
         if self.propose(encode_entry(EntryKind.ALARM, None, body)):
-            others = f"find out which member has the correct data, {matched_texts.REPLACE_OTHERS_THEN_RUN}"
-            remedy = matched_texts.REPLACE_IT_THEN_RUN if found.agree else others
-            reason = (
-                f"the member's data at log index {found.index} differs from that of most members: {remedy} {_DISARM}"
+            first = "" if found.agree else "find out which member has the correct data, "
+            replace = "replace it" if found.agree else "replace the others"
+            reason = joined(
+                f"the member's data at log index {found.index} differs from that of most members: {first}",
+                advice(Remedy.REPLACE_AND_DISARM, f"{replace}, then run {_DISARM}"),
             )
             self.log("alarm.state.raised", alarm="CORRUPT", member=member, reason=reason)
 

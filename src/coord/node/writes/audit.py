@@ -56,7 +56,7 @@ _LEADER_OPERATIONS: Final[dict[int, str]] = {
 """The operation names to log for the kinds of entry that change keys without a client's request."""
 _BREAKS_LOCK: Final = ", to break the lock "
 _WITH_FENCE: Final = " with fence "
-"""Do not reword these two: `coord explain` reads the lock's name from between them (`observe/explain/old_texts.py`)."""
+"""Do not reword these two: `observe/explain/uncoded_reasons.py` reads the lock's name from between them."""
 _PASSWORD_CHANGES: Final[dict[int, str]] = {
     OldPassword.ENDS: "set a new password, and revoked the old one",
     OldPassword.STAYS: "set a new password, and kept the old one valid",

@@ -20,8 +20,7 @@ from typing import Final
 
 from attrs import define, field
 
-from coord import matched_texts
-from coord.errors import ApiError, OutcomeUnknown
+from coord.errors import LINK_BROKE, ApiError, OutcomeUnknown
 from coord.limits import (
     APPEND_BYTES_MAX,
     ENTRY_BYTES_SHARED_MAX,
@@ -37,7 +36,7 @@ from coord.protocol.entries import WritesHeader, encode_writes
 from coord.protocol.peer.messages import PeerMessage, Propose, Proposed
 from coord.types import Role
 
-_BROKEN = OutcomeUnknown(f"etcdserver: leader changed: {matched_texts.LINK_BROKE}, and the write may still be applied")
+_BROKEN = OutcomeUnknown(f"etcdserver: leader changed: {LINK_BROKE}, and the write may still be applied")
 _UNANSWERED = OutcomeUnknown(
     "etcdserver: leader changed: the former leader does not answer; the write may still be applied"
 )

@@ -17,7 +17,7 @@ from typing import Final
 
 from coord.observe.explain.coverage import Coverage
 from coord.observe.explain.event import LINK_UP, ROLLBACK_CODES, Event
-from coord.observe.explain.old_texts import quotes
+from coord.observe.explain.uncoded_reasons import quotes
 
 _SAME_S: Final = 0.05
 """Two nodes normally log the same occurrence within this time of each other. Clock offsets no larger than this are not

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator
 from math import inf
 from typing import Final
 
-from coord.matched_texts import WITHOUT_LOCKS
+from coord.observe.event_spec import WITHOUT_LOCKS
 from coord.observe.explain.event import Event, show_second
 from coord.observe.explain.logs import Logs, count_text
 

@@ -22,7 +22,6 @@ from coord.observe.explain.hidden_gaps import hidden_gaps
 from coord.observe.explain.incident import Incident
 from coord.observe.explain.jumps import Jump, Line, SteadyClock, moved, remove_jumps
 from coord.observe.explain.logs import Finding, Logs
-from coord.observe.explain.old_texts import translated
 from coord.observe.explain.present import Present, present_faults
 from coord.observe.explain.questions import ABOUT_NAMES, LATER_CHANGE, Question, is_short_stall
 from coord.observe.explain.repeats import with_repeats_joined
@@ -48,6 +47,7 @@ from coord.observe.explain.rules import (
 )
 from coord.observe.explain.shared_disks import with_disks_joined
 from coord.observe.explain.sites import round_trip_notes, with_sites_joined
+from coord.observe.explain.uncoded_reasons import translated
 from coord.observe.explain.wording import incident_of
 
 Rule = Callable[[Logs], Iterator[Finding]]

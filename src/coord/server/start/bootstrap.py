@@ -20,6 +20,7 @@ from coord.node.startup.founding import FoundingGuard
 from coord.node.startup.start import Start, Waiting
 from coord.node.startup.stopped_member import StoppedMember
 from coord.observe.log import Log
+from coord.remedies import joined
 from coord.server.monitoring.metrics_listener import MetricsListener, answer_while_starting
 from coord.server.peers.peer_listener import PeerListener
 from coord.server.platform import Platform
@@ -86,7 +87,10 @@ class WaitingProcess:
             hint = f"{member.why}; see /readyz for details"
 
         def pages(request: HttpRequest) -> HttpResponse:
-            why = f"{member.why}. {member.remedy}" if isinstance(member, StoppedMember) else f"{empty}: {member.why}"
+            if isinstance(member, StoppedMember):
+                why = joined(f"{member.why}. ", member.remedy)
+            else:
+                why = joined(f"{empty}: ", member.why)
             why = self.platform.advise("", {"reason": why})["reason"]
             return answer_while_starting(request, why, self.start.life_cycle.state)
 

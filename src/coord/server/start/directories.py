@@ -20,6 +20,7 @@ from coord.node.core.ports import Worker
 from coord.node.storage.worker import run_on_worker
 from coord.observe.log import Log
 from coord.observe.metrics import Metrics
+from coord.remedies import joined
 from coord.server.start.mounts import missing_mount
 from coord.store.data_directory import IDENTITY_NAME
 
@@ -112,7 +113,7 @@ class DirectoryCheck:
         # own alarm.
         if setting != "data-dir":
             faults.insert(1, _why_unwritable(path, may_create=setting == "archive-dir"))
-        return "; ".join(filter(None, faults))
+        return joined(*filter(None, faults), by="; ")
 
 
 def _why_unwritable(path: Path, *, may_create: bool) -> str:
@@ -120,5 +121,5 @@ def _why_unwritable(path: Path, *, may_create: bool) -> str:
     try:
         tempfile.TemporaryFile(dir=place, prefix=".").close()
     except OSError as error:
-        return f"{disk_error('write to', path, error)}{remedy_for(error)}"
+        return joined(str(disk_error("write to", path, error)), remedy_for(error))
     return ""

@@ -11,7 +11,7 @@ from typing import Final
 import trio
 from attrs import define, field
 
-from coord import matched_texts
+from coord.errors import CLIENT_CERTIFICATE
 from coord.limits import RECENT_CLIENTS_KEPT
 from coord.observe.log import Log
 from coord.observe.metrics import Metrics
@@ -98,7 +98,7 @@ class ClientCertificates:
             metrics.server_certificate_ends_at_seconds[_LABEL] = int(first.expires_at)
             # The warning names no user, because every user can read the endpoint status.
             warnings[_LABEL] = (
-                f"{matched_texts.CLIENT_CERTIFICATE}that connects to this node {first.describe(now)}: run 'coord "
+                f"{CLIENT_CERTIFICATE}that connects to this node {first.describe(now)}: run 'coord "
                 "explain' to see which one"
             )
         else:

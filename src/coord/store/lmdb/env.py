@@ -14,9 +14,9 @@ from typing import Any, Final
 import lmdb
 
 from coord.disk import note_write_ended
-from coord.errors import ConfigError, DamageError, DiskError, DiskFullError, NodeError
+from coord.errors import ConfigError, DiskError, DiskFullError, NodeError
 from coord.limits import GIB, MIB
-from coord.store.layout import DATABASES, REMEDY
+from coord.store.layout import DATABASES, corrupt_store
 from coord.store.lmdb.lock_file import with_private_table
 
 MAP_BYTES: Final = 64 * GIB
@@ -50,7 +50,7 @@ def translate(operation: str, error: lmdb.Error) -> NodeError:
         remedy = "free space on its file system, but keep the node's files; or compact and delete unneeded keys"
         return DiskFullError(f"store {operation}: {error}; {remedy}")
     if isinstance(error, _DAMAGED):
-        return DamageError(f"store {operation}: {error}; {REMEDY}")
+        return corrupt_store(f"store {operation}: {error}")
     return DiskError(f"store {operation}: {error}")
 
 
@@ -121,7 +121,6 @@ def append(txn: Any, database: Any, name: str, keys: Sequence[bytes], values: Se
     """
     _, added = txn.cursor(database).putmulti(zip(keys, values, strict=True), append=True)
     if added != len(keys):
-        raise DamageError(
-            f"store database {name}: cannot append the key {keys[added].hex()}, because a greater key already exists; "
-            f"{REMEDY}"
+        raise corrupt_store(
+            f"store database {name}: cannot append the key {keys[added].hex()}, because a greater key already exists"
         )

@@ -23,9 +23,10 @@ from coord.mvcc.machine import StateMachine
 from coord.protocol.entries import Member, decode_entry, read_writes
 from coord.protocol.ops import EntryKind
 from coord.raft.types import Entry
-from coord.store.data_directory import LOCK_NAME, LOG_NAME, REJOIN_REMEDY, STORE_NAME, Identity, read_data_directory
+from coord.remedies import Remedy, split_advice
+from coord.store.data_directory import LOCK_NAME, LOG_NAME, STORE_NAME, Identity, read_data_directory
 from coord.store.engine import Pair
-from coord.store.layout import DATABASES, OWN, RECORDS, REMEDY, seal_value, stored_records
+from coord.store.layout import DATABASES, OWN, RECORDS, corrupt_store, seal_value, stored_records
 from coord.store.lmdb.engine import DATA_FILE, STAGED_FILE, LmdbEngine, switch_files
 from coord.store.lmdb.env import map_bytes_allowed, translated
 from coord.store.member_folder import data_path
@@ -34,12 +35,12 @@ from coord.store.port import REVISION_MAX
 from coord.store.reserve import Reserve
 from coord.store.store import Store
 from coord.wal.recovery import Recovery, read_log
-from coord.wal.segment import REMEDY as LOG_REMEDY
 
-_REMEDIES_WITH_QUORUM: Final = (f": {REJOIN_REMEDY}", f"; {REMEDY}", f". {LOG_REMEDY}")
-"""Advice at the end of error messages that works only while the other members have a quorum. `open_member` replaces it
-with advice that suits a recovery."""
-_REMEDY: Final = ": use the data directory of a different member, or restore a backup"
+_WITHOUT_QUORUM: Final[dict[Remedy | None, str]] = {
+    Remedy.REPLACE_DAMAGED_DATA: "use the data directory of a different member, or restore a backup",
+    Remedy.REPLACE_DAMAGED_LOG: "Use the data directory of a different member, or restore a backup",
+}
+"""Advice that suits a recovery, in place of the remedies that work only while the other members have a quorum."""
 
 
 @define
@@ -55,7 +56,7 @@ class ReadOnlyEngine(LmdbEngine):
         """Open the store's file read-only. Raises `DamageError` if the file is missing."""
         path = self.directory / self.name
         if not self.disk.exists(path) or not path.stat().st_size:
-            raise DamageError(f"{path} is missing or empty; {REMEDY}")
+            raise corrupt_store(f"{path} is missing or empty")
         size = path.stat().st_size + MIB
         with translated("open"):
             self._env = lmdb.open(str(path), size, subdir=False, readonly=True, lock=False, max_dbs=len(DATABASES))
@@ -183,9 +184,8 @@ def open_member(disk: Disk, path: Path) -> Iterator[OfflineMember]:
         with _opened(disk, data_path(path)) as survivor:
             yield survivor
     except DamageError as error:
-        text = str(error)
-        for remedy in _REMEDIES_WITH_QUORUM:
-            text = text.replace(remedy, _REMEDY)
+        problem, remedy = split_advice(str(error))
+        text = problem + _WITHOUT_QUORUM[remedy] if remedy in _WITHOUT_QUORUM else str(error)
         raise DamageError(text if str(path) in text else f"{path}: {text}") from error
 
 
@@ -229,9 +229,8 @@ def _open_engine(disk: Disk, directory: Path, marker: tuple[int, int] | None) ->
     staged.open()
     if staged.applied() != marker:
         staged.close()
-        raise DamageError(
-            f"the log says that a snapshot at index {marker[0]} was installed, but {directory} does not contain it; "
-            f"{REMEDY}"
+        raise corrupt_store(
+            f"the log says that a snapshot at index {marker[0]} was installed, but {directory} does not contain it"
         )
     return staged
 

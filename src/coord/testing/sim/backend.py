@@ -20,11 +20,11 @@ from pathlib import Path
 from attrs import define, field
 
 from coord.disk import Disk
-from coord.errors import DamageError, DiskError, DiskFullError
+from coord.errors import DiskError, DiskFullError
 from coord.limits import GIB
 from coord.mvcc.backend import Table, join_ends
 from coord.store.engine import Pair, Switch
-from coord.store.layout import RECORD_KEY, RECORDS, REMEDY, missing, open_value, seal_value, stored_records
+from coord.store.layout import RECORD_KEY, RECORDS, corrupt_store, missing, open_value, seal_value, stored_records
 from coord.store.overlay import Segment
 from coord.store.reserve import Reserve
 from coord.store.store import Store
@@ -58,9 +58,8 @@ class SimState:
         self.spilled = (self.spilled or next(iter(segment.records))) if segment.is_spill else 0
         for key, record in segment.records.items():
             if self.keys and key <= self.keys[-1]:
-                raise DamageError(
-                    f"the simulated store already has a record at or above revision {key >> 32}.{key & 0xFFFFFFFF}; "
-                    f"{REMEDY}"
+                raise corrupt_store(
+                    f"the simulated store already has a record at or above revision {key >> 32}.{key & 0xFFFFFFFF}"
                 )
             undo.records.append((key, None))
             self.records[key] = record
@@ -315,7 +314,7 @@ class SimBackend:
             self.switch()
         self.staged = None
         if marker is not None and self.state.applied[0] < marker[0]:
-            raise DamageError(f"the log says that a snapshot at index {marker[0]} was installed; {REMEDY}")
+            raise corrupt_store(f"the log says that a snapshot at index {marker[0]} was installed")
         self.unsynced.clear()
         while self.state.spilled and self.state.keys and self.state.keys[-1] >= self.state.spilled:
             self.state.set_record(self.state.keys[-1], None)

@@ -6,10 +6,9 @@ from typing import TYPE_CHECKING, Any, Final
 
 from attrs import frozen
 
-from coord import matched_texts
 from coord.client.requests import Request, auth_change
 from coord.client.sync import for_commands
-from coord.errors import ApiError, ClientError, ConnectionFailed, Unimplemented
+from coord.errors import UNREGISTERED_KEY, ApiError, ClientError, ConnectionFailed, Unimplemented
 from coord.protocol.fields import from_items
 from coord.protocol.ops import Method, Op
 
@@ -64,7 +63,7 @@ def is_key_refused(error: Exception) -> bool:
     This checks the message, because the error's causes are ambiguous: a certificate is also rejected for a wrong clock
     or a different CA.
     """
-    return isinstance(error, ConnectionFailed) and matched_texts.UNREGISTERED_KEY in str(error)
+    return isinstance(error, ConnectionFailed) and UNREGISTERED_KEY in str(error)
 
 
 def require_keys(client: BlockingClient) -> None:

@@ -11,11 +11,10 @@ from typing import Final
 
 from attrs import define, evolve
 
-from coord import matched_texts
 from coord.client.sync.client import BlockingClient
 from coord.config import ServeConfig, Url, read_file
 from coord.config.addresses import parse_url
-from coord.errors import ConnectionFailed, DeadlineExceeded, FailedPrecondition, Unavailable
+from coord.errors import WAITS_FOR, ConnectionFailed, DeadlineExceeded, FailedPrecondition, Unavailable
 from coord.helpers.atomic_file import write_atomically
 from coord.protocol.entries import Member
 from coord.tools.errors import CommandError, NotYetError
@@ -161,7 +160,7 @@ class Renumbering(Host):
         try:
             super().check_ready()
         except NotYetError as error:
-            return matched_texts.WAITS_FOR in error.text
+            return WAITS_FOR in error.text
         return False
 
     def _update(self, client: BlockingClient) -> None:

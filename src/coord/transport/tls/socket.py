@@ -8,8 +8,7 @@ import ssl
 from contextlib import suppress
 from typing import Any, Final
 
-from coord import matched_texts
-from coord.errors import ConnectionCause
+from coord.errors import WANTS_CERTIFICATE, ConnectionCause
 from coord.reasons import Reason, ReasonCode
 from coord.runtime import real_time
 from coord.runtime.current import current_loop
@@ -46,7 +45,7 @@ _VERIFY_ERRORS: Final = {
 """Maps OpenSSL's certificate verification codes to phrases that follow "the certificate of the other side"."""
 _NAME_MISMATCH: Final = (62, 64)
 _REASONS: Final = {
-    "CERTIFICATE_REQUIRED": f"the other side {matched_texts.WANTS_CERTIFICATE}, and got none from this side",
+    "CERTIFICATE_REQUIRED": f"the other side {WANTS_CERTIFICATE}, and got none from this side",
     # Go programs send this alert for any problem with a certificate. The text lists the most common cause first: a
     # wrong CA file.
     "BAD_CERTIFICATE": (

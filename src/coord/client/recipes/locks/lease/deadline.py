@@ -13,8 +13,7 @@ from coord.client.recipes.locks.lease.stalls import Stalls
 from coord.client.recipes.outages import PAUSE_S, report_wait
 from coord.client.requests import KEEP_ALIVE_ATTEMPTS_PER_TTL, Request
 from coord.client.steps import Answer, CallCluster, Pause, Reply, Steps
-from coord.errors import CoordError, PermissionDenied, SessionLost
-from coord.matched_texts import SESSION_OF_OTHER_USER
+from coord.errors import SESSION_OF_OTHER_USER, CoordError, PermissionDenied, SessionLost
 from coord.protocol.lost_sessions import LossCause
 from coord.runtime import forks
 from coord.types import LeaseId

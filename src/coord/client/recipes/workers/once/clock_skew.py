@@ -5,18 +5,14 @@ The median of the members decides and not any single one, because a member may s
 
 from __future__ import annotations
 
-import re
 from typing import Final
 
 from attrs import frozen
 
 from coord.client.admin.overview import OverviewResponse
-from coord.matched_texts import CLOCK_AHEAD, CLOCK_BEHIND, CLOCK_IS
+from coord.protocol.clock_skew import offset_s_in
 
 _SKEW_S_MIN: Final = 30
-_SKEW_WARNING: Final = re.compile(rf"{CLOCK_IS}(\d+) s ({CLOCK_AHEAD}|{CLOCK_BEHIND}) ")
-"""Matches the clock warning in the cluster overview. The text is parsed because it is the only source for the clock
-offsets of all members that every user may read, and that nodes since 0.3 provide."""
 
 
 @frozen
@@ -48,9 +44,10 @@ def skew_of(ahead_of_leader_s: float, took_s: float, overview: OverviewResponse,
     its clock up to `took_s` later than the caller did. That is allowed for, so a slow response does not look like skew.
     """
     offsets_s = {overview.node: 0} | {one.name: 0 for one in overview.members if one.release}
+    # The warnings are the only source for the clock offsets of all members that every user may read.
     for name, text in overview.warnings:
-        if match := _SKEW_WARNING.match(text):
-            offsets_s[name] = -int(match[1]) if match[2] == CLOCK_BEHIND else int(match[1])
+        if (warned_s := offset_s_in(text)) is not None:
+            offsets_s[name] = warned_s
     leader = next((one.name for one in overview.members if one.role == "leader"), overview.node)
     ahead_s = [ahead_of_leader_s + offsets_s.get(leader, 0) - offset_s for offset_s in offsets_s.values()]
     limit_s = max(period_s / 2, _SKEW_S_MIN)
