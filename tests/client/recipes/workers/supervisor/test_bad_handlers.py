@@ -604,7 +604,9 @@ def test_plain_work_is_refused_when_it_is_given_and_wrappers_are_not():
     async def scenario(node, network, opened):
         supervisor = opened[0].supervisor()
         async with opened[0].session() as session:
-            for work in (Plain(), Plain().__call__, partial(Plain()), lambda _: True, generates, generates_async):
+            # Python may compile each of these constants to another instruction.
+            constants = lambda _: True, lambda _: 1, lambda _: "done"
+            for work in (Plain(), Plain().__call__, partial(Plain()), *constants, generates, generates_async):
                 with pytest.raises(TypeError, match="the work must be an async function"):
                     supervisor.queue("q", work)
                 with pytest.raises(TypeError, match="the work must be an async function"):

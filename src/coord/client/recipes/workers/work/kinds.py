@@ -15,6 +15,8 @@ from typing import Final
 
 _YIELDS: Final = inspect.CO_GENERATOR | inspect.CO_ASYNC_GENERATOR
 _AWAITABLE: Final = inspect.CO_COROUTINE | inspect.CO_ITERABLE_COROUTINE
+_LOADS_CONSTANT: Final = "LOAD_CONST", "LOAD_SMALL_INT", "LOAD_COMMON_CONSTANT"
+"""Python 3.14 has an instruction of its own for small numbers, and 3.15 has one for None, True and a few others."""
 TAKES_PLAIN: Final = "with the blocking client, the work must be a regular function"
 TAKES_ASYNC: Final = "with the async client, the work must be an async function"
 
@@ -71,7 +73,7 @@ def _returns_only_constants(code: CodeType) -> bool:
     That includes a function without a `return` statement. If the bytecode is not recognized, the result is False.
     """
     are_constant = [
-        one.opname == "RETURN_CONST" or (before.opname == "LOAD_CONST" and not one.is_jump_target)
+        one.opname == "RETURN_CONST" or (before.opname in _LOADS_CONSTANT and not one.is_jump_target)
         for before, one in pairwise(dis.get_instructions(code))
         if one.opname.startswith("RETURN_")
     ]
