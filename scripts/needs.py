@@ -106,22 +106,6 @@ def install(needs: Collection[str]) -> None:
         raise Missing(f"needs {', '.join(missing)}: put each on the PATH, or install {_installers(missing)}")
 
 
-def optimised_python() -> str:
-    """Return Debian's Python if it can make an environment for coord, or else the one on the PATH.
-
-    Debian builds Python with PGO, and pyenv does not.
-    """
-
-    def runs(program: str) -> bool:
-        return subprocess.run([SYSTEM_PYTHON, "-c", program], capture_output=True, check=False).returncode == 0
-
-    if not (find("apt-get") and find(SYSTEM_PYTHON) and runs("import sys; sys.exit(sys.version_info < (3, 11))")):
-        return "python3"
-    if not runs("import ensurepip"):
-        _install_from_debian(["python3-venv"])
-    return SYSTEM_PYTHON if runs("import ensurepip") else "python3"
-
-
 def _install_from_debian(packages: Collection[str]) -> None:
     apt = *(["sudo"] if os.geteuid() else []), "env", "DEBIAN_FRONTEND=noninteractive", "apt-get", "-qq"
     # Another installation may hold the lock.

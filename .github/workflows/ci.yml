@@ -22,12 +22,12 @@ jobs:
       fail-fast: false
       matrix:
         os: [ubuntu-24.04]
-        python: ["3.11", "3.12", "3.13", "3.14"]
+        python: ["3.11", "3.12", "3.13", "3.14", "3.15"]
         stages: [test, test-slow test-processes test-simulated]
         include:
-          - { os: macos-latest, python: "3.14", stages: test }
-          - { os: ubuntu-24.04, python: "3.11", stages: ui site }
-          - { os: ubuntu-24.04, python: "3.11", stages: release }
+          - { os: macos-latest, python: "3.15", stages: test }
+          - { os: ubuntu-24.04, python: "3.15", stages: ui site }
+          - { os: ubuntu-24.04, python: "3.15", stages: release }
     env:
       STAGES: ${{ matrix.stages }}
       # Between releases, the changelog has no date.

@@ -50,10 +50,9 @@ jobs:
           micromamba-binary-path: /usr/local/bin/micromamba
           init-shell: none
       - run: git config --global --add safe.directory "$PWD"
-      # The asyncio.timeout of Debian's Python hides two of the planted bugs.
-      - if: matrix.stage == 'mutants'
-        run: |
-          micromamba create --yes --prefix /opt/python --channel conda-forge python=3.13
+      # Debian's own Python is older than the one that coord is developed on. Only the Debian package uses it.
+      - run: |
+          micromamba create --yes --prefix /opt/python --channel conda-forge "python=$(cat .python-version)"
           echo PYTHON=/opt/python/bin/python >>"$GITHUB_ENV"
       - run: make release-check STAGES="$STAGE"
       - if: matrix.stage == 'release'

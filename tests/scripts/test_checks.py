@@ -55,7 +55,6 @@ def test_that_leaves_a_file_open():
     del cycle
     kept = [[] for _ in range(20_000)]
 """
-WITHOUT_VENV = '[ "$2" != "import ensurepip" ] || [ -e "${0%/*}/apt-get.done" ]'
 
 
 class Machine:
@@ -91,10 +90,8 @@ def machine(tmp_path, monkeypatch):
     monkeypatch.setattr(sys, "argv", ["checks"])
     monkeypatch.setenv("PATH", str(tmp_path))
     monkeypatch.setenv("SKIPS_FAIL", "")
-    monkeypatch.setenv("PYTHON", "")
     monkeypatch.setattr(needs, "search_path", lambda: str(tmp_path))
     monkeypatch.setattr(checks, "RECORD", tmp_path / "build/checks.tsv")
-    monkeypatch.setattr(needs, "SYSTEM_PYTHON", str(tmp_path / "debian-python"))
     return made
 
 
@@ -173,35 +170,6 @@ def test_a_stage_fails_if_its_needs_cannot_be_installed(machine, capsys):
     assert machine.check("conformance") == 1
     assert len(machine.calls("micromamba")) == 3
     assert not machine.calls("make")
-
-
-@pytest.mark.parametrize(
-    ("python", "apt", "is_chosen", "installed"),
-    [
-        pytest.param("true", "true", True, [], id="complete"),
-        pytest.param("false", "true", False, [], id="too old"),
-        pytest.param(WITHOUT_VENV, "echo >$0.done", True, ["update", "python3-venv"], id="venv is installed"),
-        pytest.param(WITHOUT_VENV, "true", False, ["update", "python3-venv"], id="venv cannot be installed"),
-        pytest.param("true", None, False, [], id="not Debian"),
-        pytest.param(None, "true", False, [], id="missing"),
-    ],
-)
-def test_ci_takes_the_python_of_debian_if_that_can_make_an_environment(machine, python, apt, is_chosen, installed):
-    for name, script in (("debian-python", python), ("apt-get", apt)):
-        if script is not None:
-            machine.add(name, script)
-    machine.add("make", f'[ "$PYTHON" = {needs.SYSTEM_PYTHON if is_chosen else "python3"} ]')
-    assert machine.check("--optimised", "model") == 0
-    assert [call.split()[-1] for call in machine.calls("apt-get")] == installed
-
-
-@pytest.mark.parametrize(("named", "flags"), [("python3.14", ["--optimised"]), ("", [])])
-def test_the_python_of_debian_replaces_no_named_one_and_comes_only_on_request(machine, monkeypatch, named, flags):
-    machine.add("debian-python")
-    machine.add("apt-get")
-    machine.add("make", f'[ "$PYTHON" = "{named}" ]')
-    monkeypatch.setenv("PYTHON", named)
-    assert machine.check(*flags, "model") == 0
 
 
 def test_each_need_has_a_package():

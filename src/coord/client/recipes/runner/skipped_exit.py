@@ -19,8 +19,8 @@ from types import FrameType, MethodType
 from typing import Final, TypeVar, cast
 
 Method = TypeVar("Method", bound=Callable[..., None])
-# The opcode with which a `with` statement looks up `__exit__`. It is `LOAD_SPECIAL` in Python 3.14, and `BEFORE_WITH`
-# in earlier versions.
+# The opcode with which a `with` statement looks up `__exit__`. It is `LOAD_SPECIAL` from Python 3.14 on, and
+# `BEFORE_WITH` in earlier versions.
 _LOOKUP_BY_WITH: Final = opmap.get("BEFORE_WITH") or opmap.get("LOAD_SPECIAL")
 _latest: Final = threading.local()
 """Thread-local state. Its `statement` attribute is a weak reference to the `Statement` of the `with` statement that
