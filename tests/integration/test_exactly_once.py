@@ -300,7 +300,6 @@ def test_an_evicted_client_registers_again(cluster: ProcessCluster) -> None:
         assert (pair.value, pair.version) == (b"2", 2)
 
 
-@pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")  # the children only make calls, and end
 def test_forked_processes_have_their_own_sequence_numbers(cluster: ProcessCluster) -> None:
     key = f"forked/{time.monotonic_ns()}"
     with coord.connect_sync(cluster.endpoints, timeout=TIMEOUT_S) as client:

@@ -441,7 +441,6 @@ def test_the_blocking_client_registers_again_when_it_has_expired() -> None:
         assert client.put("k", b"w") == 4
 
 
-@pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")  # the child only makes calls, and ends
 def test_after_fork_each_process_has_a_client_id_and_a_connection_of_its_own() -> None:
     state = FakeNode()
     with listening(state) as (listener,), coord.connect_sync(listener.endpoint, timeout=5.0) as client:
@@ -468,7 +467,6 @@ def test_after_fork_each_process_has_a_client_id_and_a_connection_of_its_own() -
         assert set(state.keys) == {b"k", b"child", b"parent"}
 
 
-@pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
 def test_after_fork_a_watch_goes_on_in_both_processes() -> None:
     with (
         listening(FakeNode()) as (listener,),

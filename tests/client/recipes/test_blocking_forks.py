@@ -6,11 +6,7 @@ import os
 from collections.abc import Callable
 from dataclasses import dataclass
 
-import pytest
-
 from tests.client.recipes.blocking_rig import a_client, served, wait_until
-
-pytestmark = pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
 
 
 @dataclass(frozen=True)

@@ -24,7 +24,6 @@ from tests.client.recipes.blocking_rig import in_thread, served, wait_until
 from tests.client.threaded_fakes import listening
 
 # The children only make calls and exit, so the warning about forks with threads does not apply.
-pytestmark = pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
 
 
 def in_child(work: Callable[[], object]) -> str:

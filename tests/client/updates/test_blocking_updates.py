@@ -14,8 +14,6 @@ from tests.client.recipes.blocking_rig import a_client, ended, in_thread, served
 from tests.client.sync.test_forks import in_child
 from tests.client.updates.rig import add_one
 
-pytestmark = pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
-
 
 def test_threads_take_turns_and_each_runs_its_own_change():
     def update(_):

@@ -145,7 +145,6 @@ def test_generators_that_share_an_object_each_leave_their_own_block(client):
     both[1].close()
 
 
-@pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
 def test_a_child_has_its_own_session_and_can_use_an_exported_fence(client):
     def in_child():
         with pytest.raises(LockLost, match="export"):
@@ -256,7 +255,6 @@ def test_a_later_name_stays_free_for_other_threads_during_the_wait_for_the_first
         both.result().release()
 
 
-@pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
 def test_a_child_gets_the_permit_that_its_parent_held_during_the_fork(client):
     child = multiprocessing.get_context("fork").Process(
         target=lambda: client.semaphore("a", 1, wait=5).acquire().release()

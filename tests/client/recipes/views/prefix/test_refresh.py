@@ -294,7 +294,6 @@ def test_closing_ends_a_blocking_call(closed, monkeypatch):
             view.refresh()
 
 
-@pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
 def test_a_forked_process_refreshes_the_view_of_its_parent():
     with served() as (_, listener), a_client(listener) as client, client.view("p/") as view:
         if not (child := os.fork()):

@@ -210,7 +210,6 @@ def test_a_thread_keeps_no_copy_that_it_is_done_with(use, monkeypatch):
             assert [one() for one in made] == [None]
 
 
-@pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
 def test_the_first_read_of_a_forked_process_is_current():
     with served() as (_, listener), a_client(listener) as client:
         view = client.view("p/").open()

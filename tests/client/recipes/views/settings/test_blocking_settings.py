@@ -45,7 +45,6 @@ def test_settings_follow_the_keys(caplog: pytest.LogCaptureFixture) -> None:
         assert settings.current == Limits(5, "red")
 
 
-@pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
 def test_a_forked_process_follows_the_keys_by_itself() -> None:
     with (
         served() as (_, listener),
