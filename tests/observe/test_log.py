@@ -327,13 +327,12 @@ def test_a_pipe_that_another_writer_fills_after_the_poll_does_not_block(pipe, mo
     output = DescriptorOutput(writer)
     output._poll = SimpleNamespace(poll=lambda _: [(writer, select.POLLOUT)])
 
-    def write_without_waiting(descriptor: int, chunks: list[bytes], offset: int, flags: int) -> int:
-        assert flags == os.RWF_NOWAIT
+    def write_without_waiting(descriptor: int, data: bytes) -> int:
         raise BlockingIOError
 
     with monkeypatch.context() as patch:
-        # Kernels before 6.4 do not offer that flag for pipes.
-        patch.setattr(os, "pwritev", write_without_waiting)
+        # Kernels before 6.4 cannot write to a pipe in this way.
+        patch.setattr("coord.observe.output.write_without_waiting", write_without_waiting)
         patch.setattr(os, "write", lambda *_: pytest.fail("this would wait for the reader"))
         output.write("one")
     os.read(reader, 8192)

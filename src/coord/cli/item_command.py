@@ -13,6 +13,7 @@ from typing import IO, Final, Self, cast
 from coord.cli.guarded_command import environ_under
 from coord.client.recipes.workers.queue.aio import Item
 from coord.client.recipes.workers.queue.sync import BlockingItem
+from coord.helpers.linux_calls import memory_file
 from coord.tools.errors import CommandError
 from coord.tools.guardian.launcher import BackgroundCommand, CannotRun, CommandExit, cannot_run
 from coord.tools.guardian.process import TAIL_BYTES
@@ -124,6 +125,6 @@ class _ErrorTail:
 
 
 def _unnamed_file() -> IO[bytes]:
-    if hasattr(os, "memfd_create"):
-        return os.fdopen(os.memfd_create("item"), "w+b")  # in memory, since a container may be read-only
+    if (descriptor := memory_file("item")) is not None:
+        return os.fdopen(descriptor, "w+b")  # in memory, since a container may be read-only
     return tempfile.TemporaryFile()

@@ -11,12 +11,12 @@ from contextlib import suppress
 from queue import Empty, SimpleQueue
 from typing import Final, Protocol
 
+from coord.helpers.linux_calls import write_without_waiting
 from coord.limits import STDERR_BACKLOG_BYTES_MAX
 from coord.observe.stalls import disk_wait
 
 _CHUNK_BYTES: Final = 4096
 """A pipe that polls as writable accepts this many bytes without blocking (PIPE_BUF)."""
-_NO_WAIT: Final[int] = getattr(os, "RWF_NOWAIT", 0)
 _NEWLINE: Final = ord("\n")
 _FILE_WAIT_S: Final = 0.05
 """How long a log call waits for its write to a file to finish. On a healthy disk, a line is therefore in the file
@@ -87,12 +87,11 @@ def _write_at_once(descriptor: int, chunk: bytearray) -> int:
 
     Polling first is not enough, because other processes can fill a shared pipe between the poll and the write.
     """
-    if _NO_WAIT:
-        try:
-            return os.pwritev(descriptor, [chunk], -1, _NO_WAIT)
-        except OSError as error:
-            if error.errno not in (errno.EOPNOTSUPP, errno.ENOSYS, errno.EPERM):
-                raise
+    try:
+        return write_without_waiting(descriptor, bytes(chunk))
+    except OSError as error:
+        if error.errno not in (errno.EOPNOTSUPP, errno.ENOSYS, errno.EPERM):
+            raise
     return os.write(descriptor, chunk)
 
 

@@ -17,6 +17,7 @@ from typing import Final
 
 from coord.disk import RealLock, create_for_owner, disk_error, open_descriptor
 from coord.errors import DataDirError
+from coord.helpers.linux_calls import memory_file
 from coord.helpers.ownership import give_to_owner
 from coord.reasons import Reason, ReasonCode
 
@@ -90,10 +91,9 @@ def _link_to_memory(alias: Path, path: Path, cleanup: ExitStack) -> bool:
     `alias` points to the data file `path`, and `<alias>-lock` points to a memfd. Return False if the system has no
     memfds or no symbolic links. The table then stays on the disk.
     """
-    if not hasattr(os, "memfd_create") or not _DESCRIPTORS.is_dir():
-        return False
     try:
-        descriptor = os.memfd_create("lmdb-readers")
+        if not _DESCRIPTORS.is_dir() or (descriptor := memory_file("lmdb-readers")) is None:
+            return False
         cleanup.callback(os.close, descriptor)
         _table_of(alias).symlink_to(_DESCRIPTORS / str(descriptor))
         give_to_owner(_table_of(alias))

@@ -10,6 +10,7 @@ from pathlib import Path
 
 from attrs import field, frozen
 
+from coord.helpers.linux_calls import memory_file
 from coord.transport.tls.context import Tls
 
 
@@ -44,8 +45,8 @@ def _as_file(text: str) -> Iterator[str]:
 
     On Linux the file is in memory, so the key never reaches a disk.
     """
-    if hasattr(os, "memfd_create") and Path("/proc/self/fd").is_dir():
-        with os.fdopen(os.memfd_create("pem"), "wb", buffering=0) as memory:
+    if Path("/proc/self/fd").is_dir() and (descriptor := memory_file("pem")) is not None:
+        with os.fdopen(descriptor, "wb", buffering=0) as memory:
             memory.write(text.encode())
             yield f"/proc/self/fd/{memory.fileno()}"
     else:
