@@ -146,7 +146,8 @@ def _count_changes(counts: Counter[str], lifetime: Lifetime) -> None:
     for before, after in pairwise(lifetime.played.versions.values()):
         counts["versions raised"] += after > before
         counts["versions lowered"] += after < before
-    counts["entries that an older release applied"] += sum(knows < NEWEST for knows in lifetime.ledger.knows.values())
+    known = Counter(lifetime.ledger.knows.values())
+    counts["entries that an older release applied"] += known.total() - known[max(known)]
     states = lifetime.played.users.values()
     counts["changes of users while authentication is enabled"] += sum(
         one.is_enabled and other.is_enabled for one, other in pairwise(states)

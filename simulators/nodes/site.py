@@ -140,6 +140,14 @@ class Site:
         assert node is not None, f"{name} does not serve"
         return node
 
+    def leader_of(self, name: str) -> Node:
+        """Return the node that a member follows, or its own if it leads."""
+        own = self.node(name)
+        nodes = (machine.node for machine in self.machines.values())
+        return next(
+            node for node in nodes if node and (node.cluster_id, node.member_id) == (own.cluster_id, own.raft.leader_id)
+        )
+
     def cut(self, some: Collection[str], others: Collection[str]) -> None:
         """Let nothing pass between two groups."""
         self.trace("cut", some=some, others=others)

@@ -72,7 +72,7 @@ class Payments:
 
 
 async def set_version(site: Site, version: int, at: str = "n1") -> None:
-    await set_old_version(site.node(at), version)
+    await set_old_version(site.leader_of(at), version)
     await trio.sleep(2)
 
 
