@@ -30,12 +30,9 @@ DEBIAN: Final = {
     "git": "git",
     "haproxy": "haproxy",
     "ip": "iproute2",
-    "java": "default-jdk-headless",
-    "javac": "default-jdk-headless",
     "make": "make",
     "mke2fs": "e2fsprogs",
     "mount": "mount",
-    "mvn": "maven",
     "nft": "nftables",
     "nginx": "nginx",
     "node": "nodejs",
@@ -66,12 +63,15 @@ CONDA: Final = {
     "coredns": "coredns>=1.8.4",
     "go": "go-nocgo>=1.26",
     "helm": "kubernetes-helm=4",
+    "java": "openjdk>=25",
+    "javac": "openjdk>=25",
     "kube-apiserver": "kubernetes-server=1.34",
     "kube-controller-manager": "kubernetes-server=1.34",
     "kube-proxy": "kubernetes-server=1.34",
     "kube-scheduler": "kubernetes-server=1.34",
     "kubectl": "kubernetes-client=1.34",
     "kubelet": "kubernetes-server=1.34",
+    "mvn": "maven",  # Debian's would put its own older Java on the PATH
     "weed": "seaweedfs",
 }
 

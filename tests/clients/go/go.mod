@@ -1,6 +1,6 @@
 module coord/tests/clients
 
-go 1.26.0
+go 1.27.0
 
 require (
 	github.com/BurntSushi/toml v1.6.0 // for the program in docs/languages.md, which `go mod tidy` does not see
