@@ -6,7 +6,7 @@
 No two increments may get the same number, and the counter must end between the sum of the increments that succeeded and
 that sum plus those in doubt. In other counters each call adds a bit of its own, which shows whether it was applied.
 Some of those outgrow 64 bits, and some are created with a TTL. Meanwhile an operator raises and lowers the cluster
-version around the one from which the cluster adds, and the first program never lets it add, like a client of 0.9.
+version around the one from which the cluster adds, and the first program never lets it add.
 Nobody deletes the keys of `put_if_absent`, and their TTL outlasts the run. So at most one
 call may create each, and the key must end with that call's value. Each program also has a view of all keys,
 and applies its changes to a dict, while other keys come and go and the history is compacted. Both must end equal to the
