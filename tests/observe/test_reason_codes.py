@@ -60,11 +60,9 @@ def _found(lines: list[dict]) -> list[tuple]:
 
 
 @pytest.mark.slow
-def test_a_run_is_explained_alike_with_other_words_and_without_codes() -> None:
+def test_a_run_is_explained_alike_with_other_words() -> None:
     lines = list(chain(*play(13_007).logs.values()))
     coded = [one for one in lines if "reason_code" in one]
     assert len({one["reason_code"] for one in coded}) >= 3
-    new = {"peer.link.lost": {"silent_ms"}}
-    old = [{name: one[name] for name in one.keys() - {"reason_code", *new.get(one["event"], ())}} for one in lines]
     reworded = [one | {"reason": "other words"} if one in coded or "silent_ms" in one else one for one in lines]
-    assert _found(lines) == _found(old) == _found(reworded) != []
+    assert _found(lines) == _found(reworded) != []

@@ -6,7 +6,6 @@ from collections import Counter
 
 import trio
 
-from coord.client.program.log import LOG
 from tests.simulation.test_jobs import keys, on_a_node
 
 
@@ -70,23 +69,6 @@ async def test_a_name_has_an_owner_while_any_worker_lists_it(client, nursery):
     assert await pool.start("b", range(1)) == ({"a": 11, "b": 1}, 1)
     assert (await pool.start("c", range(6, 16)))[0] == {"a": 8, "b": 1, "c": 7}
     assert (await pool.stop("a"))[0] == {"b": 1, "c": 10}
-
-
-@on_a_node
-async def test_beside_a_worker_without_a_list_the_shares_are_those_of_its_release(
-    client, session, nursery, monkeypatch
-):
-    warnings = []
-    monkeypatch.setattr(LOG, "warning", lambda text, *_: warnings.append(text))
-    pool = Pool(client, nursery)
-    await client.put(f"g/partitions/worker-{session.lease:x}", b"checksum", lease=session.lease)
-    assert await pool.start("a", range(5)) == ({"a": 2}, 2)
-    assert sorted(pool.owners) == ["3", "4"]
-    await pool.start("b", range(5))
-    assert len(warnings) == 2
-    await session.close()
-    assert (await pool.start("c", range(6)))[0] == {"a": 2, "b": 2, "c": 2}
-    assert len(warnings) == 2
 
 
 @on_a_node

@@ -580,7 +580,7 @@ async def test_a_claim_whose_key_is_deleted_has_no_fence_and_no_success(client, 
     assert await done(queue, session) == (b"a", 2)
 
 
-# -- beside release 0.4
+# -- the keys that release 0.4 has stored
 
 
 @on_a_node
