@@ -125,7 +125,7 @@ def blocking_round(client: coord.BlockingClient, session: coord.BlockingSession,
     client.put(f"expiring/{name}", VALUE, ttl=LEFT_TTL_S)
     with client.lock(f"{name}/lock", ttl=TIMEOUT_S) as lock:
         client.delete(key, fence=lock)
-        with suppress(coord.LockTimeout), session.lock(f"{name}/lock", wait=0.02):
+        with suppress(coord.LockTaken, coord.LockUnreachable), session.lock(f"{name}/lock", wait=0.02):
             pass
     with client.session(TIMEOUT_S) as short, client.observe(f"{name}/election"), short.lead(f"{name}/election"):
         pass
@@ -151,7 +151,7 @@ async def async_round(client: coord.Client, session: coord.Session, name: str) -
     await client.put(f"expiring/{name}", VALUE, ttl=LEFT_TTL_S)
     async with client.lock(f"{name}/lock", ttl=TIMEOUT_S) as lock:
         await client.delete(key, fence=lock)
-        with suppress(coord.LockTimeout):
+        with suppress(coord.LockTaken, coord.LockUnreachable):
             async with session.lock(f"{name}/lock", wait=0.02):
                 pass
     async with client.session(TIMEOUT_S) as short, client.observe(f"{name}/election"), short.lead(f"{name}/election"):

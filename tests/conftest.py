@@ -17,7 +17,6 @@ import pytest
 import trio
 from hypothesis import HealthCheck, settings
 
-from coord.client.recipes.locks.lock import unreachable
 from coord.testing.deterministic import seeded_scheduler
 
 pytest_plugins = ("coord.testing.pytest_plugin", "pytester")
@@ -218,9 +217,3 @@ def pytest_runtest_call(item: pytest.Item) -> Generator[None, object, object]:
         return (yield)
     with seeded_scheduler(random.Random(f"{seed} {item.nodeid}").getrandbits(64)):
         return (yield)
-
-
-@pytest.fixture(autouse=True)
-def _no_earlier_warning() -> None:
-    """A process warns of an unreachable lock once a minute. A test's log must not depend on the tests before it."""
-    unreachable._next_warning_at = float("-inf")

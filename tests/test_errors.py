@@ -108,6 +108,24 @@ def test_the_tested_errors_include_every_class_of_the_module() -> None:
     assert len(of_the_module) >= 40
 
 
+@pytest.mark.parametrize(
+    ("kind", "code"), [(errors.OutcomeUnknown, Code.UNAVAILABLE), (errors.AnswerGone, Code.OUT_OF_RANGE)]
+)
+def test_a_write_that_may_be_applied_shares_only_its_code_with_a_refusal(kind: Any, code: Code) -> None:
+    refusal = errors.ApiError.from_wire([str(code), "text", []])
+    assert type(refusal).__name__ == code
+    assert kind("text").to_wire() == [str(code), "text", [kind.__name__]]
+    assert type(errors.ApiError.from_wire(kind("text").to_wire())) is kind
+
+
+def test_no_error_inherits_from_one_that_promises_more() -> None:
+    of_writes = errors.OutcomeUnknown, errors.AnswerGone
+    refusals = tuple(kind for kind in errors.ApiError.__subclasses__() if kind not in of_writes)
+    for kind in error_classes():
+        assert not (issubclass(kind, of_writes) and issubclass(kind, refusals)), kind
+        assert not (issubclass(kind, errors.LockUnreachable) and issubclass(kind, TimeoutError)), kind
+
+
 class Odd(LockTimeout):
     """An error of a program, whose constructor does not take a text."""
 

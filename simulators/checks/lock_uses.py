@@ -13,7 +13,7 @@ from attrs import define, field
 from coord.client.client import Client
 from coord.client.recipes.locks.lease.deadline import margin_s
 from coord.client.recipes.locks.lock.ownership import Ownership
-from coord.errors import LockTaken, LockTimeout
+from coord.errors import LockTaken, LockTimeout, LockUnreachable
 from coord.runtime.current import current_loop
 from coord.runtime.loop import Event
 
@@ -148,7 +148,7 @@ class LockUses:
                 await loop.sleep(_POLL_S)
         self.require(use.answered.is_set(), f"a {'wait' if use.wait else 'refused try'} has passed its bound", use)
 
-    def check_timeout(self, use: Use, error: LockTimeout) -> None:
+    def check_timeout(self, use: Use, error: LockTimeout | LockUnreachable) -> None:
         """Check that an outage does not look like a taken lock, nor a taken lock like an outage."""
         use.is_timed_out = True
         self.witness.happened[type(error).__name__] += 1

@@ -323,8 +323,8 @@ class Program:
             await self._pause(randomness)
             item = b"%d" % len(call_log.added)
             call_log.added[item] = False
-            with suppress(*_REFUSALS):
+            with suppress(*_REFUSALS, OutcomeUnknown):
                 await queue.put(item)
                 call_log.added[item] = True
-            with suppress(*_REFUSALS):
+            with suppress(*_REFUSALS, OutcomeUnknown):
                 await self._limited(randomness, randomness.choice((*_LIMITS_S, 2.0)), take)

@@ -261,7 +261,7 @@ class Caller:
         self.world.trace("failed", client=self.name, at=where, code=str(error.code), text=error.text)
         self.world.happened["calls without permission"] += error.code is Code.PERMISSION_DENIED
         self.world.happened["logins that a change ended"] += error.code is Code.UNAUTHENTICATED
-        if is_auth_error(error) or (isinstance(error, Unavailable) and not isinstance(error, Behind)):
+        if is_auth_error(error) or (error.code is Code.UNAVAILABLE and not isinstance(error, Behind)):
             self.connect(fresh=True)
 
 

@@ -10,7 +10,7 @@ import trio
 
 from coord.client.client import Client
 from coord.client.recipes.session.aio import Session
-from coord.errors import ApiError, CoordError, LockTimeout
+from coord.errors import ApiError, CoordError, LockTimeout, LockUnreachable
 from coord.mvcc.auth.store import ROOT
 from coord.protocol.ops import Op
 from coord.testing.cluster import Cluster
@@ -92,13 +92,13 @@ async def _lock(caller: Caller, session: Session, name: bytes) -> None:
         async with session.lock(name, wait=caller.randomness.choice((0.3, 1.5))) as lock:
             caller.world.happened["locks by coord's recipe"] += 1
             await _hold(caller, Holding(caller.name, lock.key, called_at, trio.current_time(), lock.fence))
-    except LockTimeout:
+    except (LockTimeout, LockUnreachable):
         return
 
 
 async def _lock_by_client(caller: Caller, client: Client, names: Sequence[bytes]) -> None:
     called_at = trio.current_time()
-    with suppress(LockTimeout):
+    with suppress(LockTimeout, LockUnreachable):
         async with client.lock(*names, wait=caller.randomness.choice((0.3, 1.5)), ttl=3 * _TTL_S) as lock:
             caller.world.happened["locks by coord's recipe"] += 1
             now = trio.current_time()

@@ -9,7 +9,7 @@ from unittest.mock import patch
 import trio
 
 from coord.client.recipes.session.aio import Session
-from coord.errors import CoordError, LockTimeout, OwnershipLost
+from coord.errors import CoordError, LockTimeout, LockUnreachable, OwnershipLost
 from coord.mvcc.auth.store import ROOT
 from coord.protocol.ops import Op
 from coord.testing.cluster import Cluster
@@ -39,7 +39,7 @@ async def hold_any_kind(caller: Caller, cluster: Cluster) -> None:
                 client.session(ttl=_TTL_S) as session,
             ):
                 while not (session.is_lost or caller.world.is_over):
-                    with suppress(LockTimeout, OwnershipLost):
+                    with suppress(LockTimeout, LockUnreachable, OwnershipLost):
                         await _hold(caller, session)
         except CoordError as error:
             caller.world.trace("failed", client=caller.name, text=str(error))

@@ -15,7 +15,7 @@ import trio
 
 from coord.client.client import Client
 from coord.codec import decode
-from coord.errors import ApiError, Unavailable
+from coord.errors import ApiError, OutcomeUnknown, Unavailable
 from coord.protocol import client_protocol
 from coord.protocol.ops import ISOLATION_VERSION, SUBPROTOCOL, ServerMessage
 from coord.testing.cluster import Cluster
@@ -169,7 +169,7 @@ async def no_member_has_a_leader(cluster: Cluster) -> None:
         await cluster.advance(10)
         assert len(balancer.dialed_at) == 1, "isolation alone has started a dial"
         for timeout in 20, 1, 1:
-            with suppress(Unavailable):
+            with suppress(Unavailable, OutcomeUnknown):
                 await client.put("k", b"w", timeout=timeout)
         await cluster.advance(10)
         count = len(balancer.dialed_at)

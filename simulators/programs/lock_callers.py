@@ -16,7 +16,7 @@ import coord
 from coord.client.client import Client
 from coord.client.recipes.locks.lock.state import Asker
 from coord.client.recipes.session.aio import Session
-from coord.errors import CoordError, LockTimeout, OwnershipLost
+from coord.errors import CoordError, LockTimeout, LockUnreachable, OwnershipLost
 from coord.runtime.current import current_loop
 from coord.runtime.loop import Loop, Nursery
 from simulators.checks.lock_uses import PERMITS, SANE_WAIT_S, LockUses, Use, tokens_of
@@ -124,7 +124,7 @@ class LockCaller:
                 await self._acquire(use)
             else:
                 await self._enter(use, kind, names, partial(self._hold, use), wait=wait)
-        except LockTimeout as error:
+        except (LockTimeout, LockUnreachable) as error:
             self.checks.check_timeout(use, error)
         except OwnershipLost:
             use.is_lost = use.lock is not None  # a refused fence shows the loss only at the end of the block

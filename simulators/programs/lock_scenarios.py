@@ -12,7 +12,7 @@ from attrs import define, field
 
 from coord.client.client import Client
 from coord.client.recipes.session.aio import Session
-from coord.errors import CoordError, LockLost, LockTimeout
+from coord.errors import CoordError, LockLost, LockTimeout, LockUnreachable
 from coord.testing.cluster import Cluster
 from simulators.nodes.scenarios import Scenario, others
 
@@ -80,7 +80,7 @@ async def a_late_release_frees_no_holder(cluster: Cluster) -> None:
         async with lock as second:
             assert second.fence > first.fence, "it has adopted the released key"
             await cluster.advance(3.0)
-            with suppress(LockTimeout):
+            with suppress(LockTimeout, LockUnreachable):
                 async with rival.lock(LOCK, wait=0):
                     raise AssertionError("two own the lock")
         cluster.heal()

@@ -16,7 +16,7 @@ from coord.client import op
 from coord.client.client import Client
 from coord.client.recipes.locks.election.aio import Leadership
 from coord.client.recipes.session.aio import Session
-from coord.errors import CoordError, LockTimeout, OutcomeUnknown, OwnershipLost, SessionLost
+from coord.errors import CoordError, LockTimeout, LockUnreachable, OutcomeUnknown, OwnershipLost, SessionLost
 from coord.testing.cluster import Cluster
 from coord.types import LeaseId
 from simulators.programs.beliefs import Belief, Observer
@@ -99,7 +99,7 @@ class ProgramRun:
                 async with lock_context(session, kind, name, wait, self.run, in_background) as owned:
                     self.observer.enter(Belief(owned, name, kind, self.run))
                     await self._work(client, owned, name, kind)
-            except LockTimeout:
+            except (LockTimeout, LockUnreachable):
                 self.observer.happened["waits that timed out"] += 1
                 self._assert_left(session, contender_key(kind, name, session))
             except OwnershipLost:
@@ -115,7 +115,7 @@ class ProgramRun:
             with trio.move_on_after(self.randomness.choice((0.004, 0.05, *[math.inf] * 6))):
                 try:
                     await self._serve_request(client, wait)
-                except LockTimeout:
+                except (LockTimeout, LockUnreachable):
                     self.observer.happened["waits that timed out"] += 1
                 except OwnershipLost:
                     self.observer.happened["ownerships lost"] += 1

@@ -12,7 +12,7 @@ from coord.client import clock, op
 from coord.client.client import Client
 from coord.client.recipes.locks.lock.aio import Lock
 from coord.client.recipes.session.aio import Session
-from coord.errors import CoordError, LockTimeout
+from coord.errors import CoordError, LockTimeout, LockUnreachable
 from coord.testing.cluster import Cluster
 from simulators.nodes.scenarios import Scenario
 from simulators.programs.beliefs import Belief, Observer
@@ -158,7 +158,7 @@ async def a_wait_that_times_out_leaves_no_key(cluster: Cluster) -> None:
             try:
                 async with waiting.lock(LOCK, wait=wait):
                     raise AssertionError("two own the lock")
-            except LockTimeout:
+            except (LockTimeout, LockUnreachable):
                 _assert_no_contender(cluster, waiting)
         for delay_s in (0.001, 0.003, 0.006, 0.01, 0.02, 0.1):
             with trio.move_on_after(delay_s):

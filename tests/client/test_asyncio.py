@@ -16,7 +16,7 @@ import pytest
 
 import coord
 from coord import Client
-from coord.errors import ClientClosed, LockLost, LockTimeout
+from coord.errors import ClientClosed, LockLost, LockTimeout, LockUnreachable
 from tests.client.other_loops import ASYNCIO
 from tests.client.recipes.machine_node import MachineNode
 
@@ -240,7 +240,7 @@ def test_a_cancellation_of_anyio_is_not_repeated_in_either_wording(text: str) ->
 
 
 async def wait_for_a_lock(session: coord.Session) -> None:
-    with contextlib.suppress(LockTimeout):
+    with contextlib.suppress(LockTimeout, LockUnreachable):
         async with session.lock("next", wait=1e-12):
             await asyncio.sleep(0)
 

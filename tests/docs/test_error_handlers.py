@@ -10,20 +10,19 @@ from tests.docs.test_examples import examples
 
 
 @pytest.mark.parametrize(
-    ("error", "parent", "said"),
+    ("error", "said"),
     [
-        (errors.OutcomeUnknown, errors.Unavailable, "may have been applied"),
-        (errors.ClosedBeforeAnswer, errors.Unavailable, "may have been applied"),
-        (errors.AnswerGone, errors.OutOfRange, "applied, but the answer is gone"),
-        (errors.Unavailable, errors.ApiError, "not applied"),
-        (errors.OutOfRange, errors.ApiError, "not applied"),
+        (errors.OutcomeUnknown, "may have been applied"),
+        (errors.ClosedBeforeAnswer, "may have been applied"),
+        (errors.AnswerGone, "applied, but the answer is gone"),
+        (errors.Unavailable, "not applied"),
+        (errors.OutOfRange, "not applied"),
     ],
 )
-def test_each_error_reaches_its_own_handler(error, parent, said, monkeypatch, capsys):
+def test_each_error_reaches_its_own_handler(error, said, monkeypatch, capsys):
     def fail(*_, **__):
         raise error("refused")
 
     monkeypatch.setattr(coord.BlockingClient, "txn", fail)
     exec(PROGRAM, {})
     assert capsys.readouterr().out == f"{said}\n"
-    assert issubclass(error, parent)

@@ -64,7 +64,7 @@ def test_sigterm_under_load_shuts_down_gracefully_and_in_time(node: NodeProcess)
     assert statuses == [0]
     assert ends[0] < STOP_TIMEOUT_S
     assert len(load.errors) == load.connections * load.writers
-    assert all(isinstance(error, Unavailable | ConnectionFailed) for error in load.errors), load.errors
+    assert all(isinstance(error, Unavailable | OutcomeUnknown | ConnectionFailed) for error in load.errors), load.errors
     shutdown = [line["event"] for line in node.log() if line["event"].startswith("node.shutdown")]
     assert shutdown == ["node.shutdown.started", "node.shutdown.finished"]
 

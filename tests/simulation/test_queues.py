@@ -14,7 +14,7 @@ from coord import QueueCounts, create_revision, op
 from coord.client.driver import Driver
 from coord.client.layout.queue_keys import due_time_s
 from coord.codec import encode
-from coord.errors import FenceLost, InvalidArgument, LockLost, OutcomeUnknown, no_space, too_many_ops
+from coord.errors import FenceLost, InvalidArgument, LockLost, LockUnreachable, OutcomeUnknown, no_space, too_many_ops
 from coord.protocol.ops import Op
 from simulators.nodes.scenarios import play
 from tests.simulation.test_jobs import on_a_node
@@ -160,7 +160,7 @@ def test_an_item_that_kills_its_worker_takes_no_others_with_it(monkeypatch, atte
         finished = []
 
         async def work(session):
-            with suppress(TimeoutError, LockLost):
+            with suppress(TimeoutError, LockUnreachable, LockLost):
                 while True:
                     async with queue.claim(session, attempts=attempts, wait=3 * work_s) as item:
                         await trio.sleep(0.5 if item.value == b"poison" else work_s)

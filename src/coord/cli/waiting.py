@@ -58,9 +58,9 @@ def holding(
     outage = None
     with showing_warnings(WAIT_LOG), showing_warnings(PROFILE_LOG), ExitStack() as attempt:
         while True:
-            # Adding a handler stops Python from printing the client's warnings about an unreachable lock, which the
-            # command reports itself. The filter lets one warning through, because only the client can detect it: that
-            # all its endpoints now belong to another cluster.
+            # Adding a handler stops Python from printing the client's warnings among the child command's output. The
+            # filter lets one warning through, because only the client can detect it: that all its endpoints now belong
+            # to another cluster.
             quiet = Warnings()
             quiet.addFilter(lambda record: record.getMessage().startswith(ALL_FOREIGN))
             LOG.addHandler(quiet)

@@ -40,7 +40,7 @@ class ClientLocks(Generic[Context]):
         """Hold a [lock](../locks.md) while the block runs: `with client.lock("report", wait=30) as lock: ...`.
 
         - `names`: further locks to hold with it. All are taken in byte order, so such calls cannot deadlock.
-        - `wait`: how many seconds to wait in total before `LockTimeout` is raised. None waits forever, 0 tries once.
+        - `wait`: how many seconds to wait in total. None waits forever, 0 tries once.
         - `ttl`: the lock becomes free this many seconds after this process has died.
         - `value`: text for people and programs that list the contenders, which are the keys below `name/`.
         - `release_in_background`: the end of the block does not wait for the cluster. That is faster, but others may

@@ -16,6 +16,7 @@ from tests.client.fake_node import FakeNode
 from tests.client.trio_fakes import a_client, a_network, run, run_until_idle
 
 ONE = "n1:7379"
+LIMIT = errors.too_many_requests()
 WRONG_PASSWORD = InvalidArgument("etcdserver: authentication failed, invalid user ID or password")
 
 
@@ -57,7 +58,8 @@ def test_a_refused_login_leaves_only_a_sent_write_in_doubt(refusal, monkeypatch)
         assert [type(error) for error in others] == [type(refusal)] * 2
         for error in (sent[0], pickle.loads(pickle.dumps(sent[0]))):
             assert isinstance(error, OutcomeUnknown)
-            assert isinstance(error, type(refusal))
+            assert not isinstance(error, InvalidArgument | errors.Unauthenticated | errors.ResourceExhausted)
+            assert type(error.__cause__) is type(refusal)
             assert (error.code, error.kind) == (refusal.code, refusal.kind)
             assert is_outage(error) == is_outage(refusal), "a wrong password is not tried again for ever"
 
@@ -106,7 +108,7 @@ def test_a_write_that_is_too_large_for_the_next_node_stays_in_doubt(monkeypatch)
     run(test)
 
 
-def test_a_supervisor_outlasts_a_replaced_profile_that_leaves_a_write_in_doubt():
-    refusal = errors.too_many_requests()
-    driver = SimpleNamespace(core=SimpleNamespace(is_profile_replaced=True, refusal=refusal), now=lambda: 0.0)
+@pytest.mark.parametrize("refusal", [LIMIT, errors.Unauthenticated("etcdserver: invalid auth token")])
+def test_a_supervisor_outlasts_a_replaced_profile_that_leaves_a_write_in_doubt(refusal):
+    driver = SimpleNamespace(core=SimpleNamespace(is_profile_replaced=True, refusal=LIMIT), now=lambda: 0.0)
     assert Refusals().without(driver, refused_in_doubt(refusal)) is None

@@ -19,7 +19,7 @@ import pytest
 import coord
 from coord.client.recipes.session.sync import BlockingSession
 from coord.client.sync.client import BlockingClient
-from coord.errors import LockTimeout
+from coord.errors import LockTimeout, LockUnreachable
 from tests.client.recipes.blocking_rig import a_client, pool_in, served, wait_until
 from tests.client.recipes.machine_node import MachineNode
 
@@ -68,7 +68,7 @@ def interrupted_everywhere(scenario: Callable[[BlockingClient], None], *, others
                 scenario(client)
                 for at in range(1, 100_000):
                     interrupter = Interrupter(at)
-                    with suppress(KeyboardInterrupt, LockTimeout), interrupter:
+                    with suppress(KeyboardInterrupt, LockTimeout, LockUnreachable), interrupter:
                         scenario(client)
                     if not interrupter.where:
                         break
@@ -101,7 +101,7 @@ def a_lock(client: BlockingClient) -> None:
 
 def a_wait(client: BlockingClient) -> None:
     with client.session() as session:
-        with suppress(LockTimeout), session.lock("a", wait=0.01):
+        with suppress(LockTimeout, LockUnreachable), session.lock("a", wait=0.01):
             raise AssertionError
 
 

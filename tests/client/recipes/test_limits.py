@@ -13,7 +13,7 @@ from attrs import define
 from coord.client.client import Client
 from coord.client.core.retry import TIMEOUT_DEFAULT_S
 from coord.client.recipes.session.aio import Session
-from coord.errors import LockTimeout, ResourceExhausted
+from coord.errors import LockUnreachable, ResourceExhausted
 from coord.protocol.ops import Method, Op
 from coord.protocol.user_limits import NO_LIMITS, limit_text
 from coord.tools.services import renderer
@@ -361,7 +361,7 @@ def test_a_call_with_a_timeout_names_the_limit_that_outlasts_it(recipe, caplog):
 def test_a_lock_of_the_client_names_the_limit_of_leases_at_its_deadline():
     async def scenario(team):
         await team.ann.lease_grant(600)
-        with pytest.raises(LockTimeout, match="limit of 1 leases"):
+        with pytest.raises(LockUnreachable, match="limit of 1 leases"):
             async with team.ann.lock("lock", wait=2):
                 pass
 

@@ -7,7 +7,14 @@ import trio
 
 import coord
 from coord.client.recipes.views.cache.sync import BlockingRangeCache
-from coord.errors import LockTimeout, ResourceExhausted, SessionLost, no_space, request_timed_out, too_many_requests
+from coord.errors import (
+    LockUnreachable,
+    ResourceExhausted,
+    SessionLost,
+    no_space,
+    request_timed_out,
+    too_many_requests,
+)
 from coord.protocol.ops import Op
 from tests.client.recipes.async_rig import run_scenario
 from tests.client.recipes.blocking_rig import a_client, served
@@ -59,7 +66,7 @@ def test_a_waiter_of_a_semaphore_whose_turn_comes_in_a_full_store_goes_on():
 @pytest.mark.parametrize(
     ("error", "wait", "raised"),
     [
-        (no_space(), 3, LockTimeout),
+        (no_space(), 3, LockUnreachable),
         (no_space(), 0, ResourceExhausted),
         (ResourceExhausted("big"), None, ResourceExhausted),
     ],

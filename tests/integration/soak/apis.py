@@ -132,7 +132,7 @@ class EtcdApi:
         except ApiError as error:
             if error.code == CODES[UNAUTHENTICATED]:
                 self._token = ""
-            elif isinstance(error, Unavailable):
+            elif isinstance(error, Unavailable | OutcomeUnknown):
                 self.move()
             raise
 

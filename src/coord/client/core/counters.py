@@ -33,7 +33,7 @@ class Counters:
     locks_acquired: int = 0
     """Successful acquisitions of a lock, a read-write lock or a semaphore's permit."""
     lock_timeouts: int = 0
-    """Attempts to acquire a lock or a permit that ended with `LockTimeout`."""
+    """Attempts to acquire a lock or a permit that ended with `LockTaken` or `LockUnreachable`."""
     locks_lost: int = 0
     """Locks that were lost before their release."""
     lock_wait_s: float = 0.0

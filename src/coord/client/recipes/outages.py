@@ -103,7 +103,7 @@ def read_with_retry(request: Request[Answer], check: Callable[[], None] = lambda
         check()
         try:
             return (yield from call(request)).answer
-        except (errors.Unavailable, errors.DeadlineExceeded, errors.ConnectionFailed):
+        except (errors.Unavailable, errors.OutcomeUnknown, errors.DeadlineExceeded, errors.ConnectionFailed):
             continue
         except errors.ResourceExhausted as error:
             if not is_outage(error):

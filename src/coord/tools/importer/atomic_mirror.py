@@ -27,6 +27,7 @@ from coord.errors import (
     FailedPrecondition,
     Kind,
     NotFound,
+    OutcomeUnknown,
     ResourceExhausted,
     SessionLost,
     Unavailable,
@@ -134,7 +135,15 @@ def batch_errors() -> Iterator[None]:
         yield
     except ImportUnfinished as error:
         raise BatchFailed(error.text, error.hint, is_transient=True) from error
-    except (Unavailable, DeadlineExceeded, ConnectionFailed, SessionLost, ClientExpired, NotFound) as error:
+    except (
+        Unavailable,
+        OutcomeUnknown,
+        DeadlineExceeded,
+        ConnectionFailed,
+        SessionLost,
+        ClientExpired,
+        NotFound,
+    ) as error:
         # `SessionLost`, `ClientExpired` and `NotFound` occur if the target was unreachable for longer than the TTL of
         # the batch's lease.
         raise BatchFailed(

@@ -14,7 +14,7 @@ from attrs import define, evolve
 from coord.client.sync.client import BlockingClient
 from coord.config import ServeConfig, Url, read_file
 from coord.config.addresses import parse_url
-from coord.errors import WAITS_FOR, ConnectionFailed, DeadlineExceeded, FailedPrecondition, Unavailable
+from coord.errors import WAITS_FOR, ConnectionFailed, DeadlineExceeded, FailedPrecondition, OutcomeUnknown, Unavailable
 from coord.helpers.atomic_file import write_atomically
 from coord.protocol.entries import Member
 from coord.tools.errors import CommandError, NotYetError
@@ -178,7 +178,7 @@ class Renumbering(Host):
         def update() -> None:
             try:
                 self._set_peer_urls(client, own)
-            except (Unavailable, DeadlineExceeded, ConnectionFailed) as error:
+            except (Unavailable, OutcomeUnknown, DeadlineExceeded, ConnectionFailed) as error:
                 raise NotYetError(f"{_WITHOUT_KEY} ({error})") from None
 
         urls = [parse_url(url) for one in others for url in one.client_urls]

@@ -9,7 +9,7 @@ from attrs import frozen
 
 from coord.client.requests import Request
 from coord.client.sync import for_commands
-from coord.errors import Unavailable, Unimplemented
+from coord.errors import OutcomeUnknown, Unavailable, Unimplemented
 from coord.protocol.ca_state import Phase, phase_of
 from coord.protocol.fields import from_items
 from coord.protocol.ops import Method
@@ -92,7 +92,7 @@ def take_step(client: BlockingClient, status: CaStatus, wait_s: float) -> CaStat
     """Start a CA rotation or advance it by one step, and wait until all reachable members have caught up."""
     try:
         for_commands.send(client, Request(False, Method.CA_STEP, list(status.rank), lambda *_: None))
-    except Unavailable:
+    except (Unavailable, OutcomeUnknown):
         # The step may have been taken anyway, by an attempt whose response was lost or by another command. Fail only if
         # it was not.
         if _status(client).rank[0] == status.rank[0]:

@@ -69,7 +69,7 @@ class World:
         return SimpleNamespace(members=rows)
 
     def member_remove(self, member_id: int) -> None:
-        if not isinstance(self.answer, Unavailable) or isinstance(self.answer, OutcomeUnknown):
+        if not isinstance(self.answer, Unavailable):
             self.members = [one for one in self.members if one.id != member_id]
             self.failure = ENDED
         if self.answer:

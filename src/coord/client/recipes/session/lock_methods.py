@@ -29,7 +29,7 @@ class SessionLocks(Generic[Context]):
     ) -> Context:
         """Hold the lock `name` while the block runs: `with session.lock("jobs/nightly", wait=30) as lock: ...`.
 
-        - `wait`: how many seconds to wait for earlier contenders before `LockTimeout` is raised. None waits forever, 0
+        - `wait`: how many seconds to wait for earlier contenders before `LockTaken` is raised. None waits forever, 0
           tries once.
         - `value`: text for people and programs that list the contenders, which are the keys below `name/`.
         - `release_in_background`: the end of the block does not wait for the cluster. That is faster, but others may

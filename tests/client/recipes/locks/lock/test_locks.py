@@ -8,7 +8,15 @@ import trio
 from coord.client.client import Client, connect
 from coord.client.recipes.locks.lock.aio import Lock
 from coord.client.recipes.session.aio import Session
-from coord.errors import DeadlineExceeded, FenceLost, LockLost, LockTimeout, OutcomeUnknown, SessionLost
+from coord.errors import (
+    DeadlineExceeded,
+    FenceLost,
+    LockLost,
+    LockTimeout,
+    LockUnreachable,
+    OutcomeUnknown,
+    SessionLost,
+)
 from tests.client.recipes.async_rig import ONE, run_scenario
 from tests.client.recipes.machine_node import MachineNode
 from tests.client.trio_fakes import Network, run, run_until_idle
@@ -339,7 +347,7 @@ def test_a_wait_ends_in_time_though_no_node_answers() -> None:
             network.stop(ONE)
             began = trio.current_time()
             with pytest.raises(
-                LockTimeout, match=r"lock 'a' was not acquired within 2 s: the cluster has not answered$"
+                LockUnreachable, match=r"lock 'a' was not acquired within 2 s: the cluster has not answered$"
             ):
                 async with session.lock("a", wait=2):
                     raise AssertionError

@@ -9,7 +9,7 @@ import trio
 
 from coord.client.client import Client
 from coord.client.recipes.session.aio import Session
-from coord.errors import LockTimeout
+from coord.errors import LockTimeout, LockUnreachable
 from tests.client.recipes.async_rig import ONE, run_scenario
 from tests.client.recipes.machine_node import MachineNode
 from tests.client.test_cancelling import cancelled_at
@@ -133,7 +133,7 @@ def test_cancelling_while_the_node_is_silent_takes_a_moment_and_leaves_a_pending
             assert scope.cancelled_caught
             assert trio.current_time() == pytest.approx(began + 2.3)
             began = trio.current_time()
-            with pytest.raises(LockTimeout, match="has not been deleted yet"):
+            with pytest.raises(LockUnreachable, match="has not been deleted yet"):
                 async with session.lock("a", wait=4):
                     raise AssertionError
             assert trio.current_time() == pytest.approx(began + 4.3)

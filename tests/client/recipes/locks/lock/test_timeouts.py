@@ -105,6 +105,7 @@ def test_the_error_of_a_try_keeps_all_of_the_outage_also_in_a_pickle(outage, mon
         for one in (error, pickle.loads(pickle.dumps(error))):
             assert isinstance(one, LockUnreachable)
             assert isinstance(one, type(outage))
+            assert not isinstance(one, LockTimeout | TimeoutError)
             assert vars(one) == vars(outage)
             assert str(one) == str(outage)
 
@@ -117,7 +118,9 @@ def test_an_outage_does_not_look_like_an_empty_queue_to_a_try():
         async with opened[0].session(60) as session:
             network.cut(ONE)
             error, _ = await failure_of(opened[0].queue("jobs").claim(session, wait=0))
-            assert type(error) is ConnectionFailed
+            assert isinstance(error, ConnectionFailed)
+            assert isinstance(error, LockUnreachable)
+            assert not isinstance(error, TimeoutError)
 
     run_scenario(scenario)
 
@@ -209,7 +212,7 @@ def test_of_two_tries_at_once_the_second_finds_the_lock_taken(make):
         async def try_once():
             try:
                 await hold(make(opened[0], wait=0), 1)
-            except LockTimeout as error:
+            except (LockTimeout, LockUnreachable) as error:
                 errors.append(type(error))
 
         async with trio.open_nursery() as nursery:
@@ -320,7 +323,7 @@ def test_a_crowded_lock_of_a_healthy_cluster_is_never_unreachable(make):
             for _ in range(4):
                 try:
                     await hold(make(client, wait=0.15), 0.02)
-                except LockTimeout as error:
+                except (LockTimeout, LockUnreachable) as error:
                     errors.add(type(error))
 
         async with cluster.client("near") as client, trio.open_nursery() as nursery:
@@ -403,7 +406,6 @@ def test_locks_are_counted_and_campaigns_are_not():
 def test_the_errors_of_a_lock_are_in_coord():
     for name in ("LockTimeout", "LockTaken", "LockUnreachable", "LockLost", "FenceLost", "SessionLost", "ClientClosed"):
         assert getattr(coord, name) is getattr(coord.errors, name)
-    assert LockTaken.__bases__ == LockUnreachable.__bases__ == (LockTimeout,)
 
 
 def test_a_loss_cancels_an_inner_block_that_is_shielded_from_the_outer():

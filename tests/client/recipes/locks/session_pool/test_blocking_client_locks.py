@@ -11,7 +11,7 @@ from contextlib import nullcontext
 import pytest
 
 from coord.client.recipes.locks.session_pool import aio
-from coord.errors import ClientClosed, FenceLost, LockLost, LockTimeout
+from coord.errors import ClientClosed, FenceLost, LockLost, LockTimeout, LockUnreachable
 from tests.client.recipes.blocking_rig import a_client, pool_in, served, wait_until
 
 
@@ -205,20 +205,20 @@ def test_at_the_limit_of_leases_a_reader_gets_the_session_of_another(listener, c
 @pytest.mark.slow
 def test_a_timeout_names_a_silent_cluster(listener, client):
     client.lock("a").acquire().release()
-    with listener.lock, pytest.raises(LockTimeout, match=r"has not answered|no endpoint can be reached"):
+    with listener.lock, pytest.raises(LockUnreachable, match=r"has not answered|no endpoint can be reached"):
         client.lock("a", wait=0.05).acquire()
 
 
 def test_wait_covers_the_grant_of_the_session(listener, client):
     client.put("k", b"")
-    with listener.lock, pytest.raises(LockTimeout, match="has not granted a session"):
+    with listener.lock, pytest.raises(LockUnreachable, match="has not granted a session"):
         client.lock("a", wait=0.05).acquire()
 
 
 @pytest.mark.parametrize("kind", ["lock", "read_lock"])
 def test_a_refused_grant_is_repeated_only_after_a_pause(listener, client, kind):
     listener.node.leases_max = 0
-    with pytest.raises(LockTimeout):
+    with pytest.raises(LockUnreachable):
         getattr(client, kind)("a", wait=0.2).acquire()
     assert listener.node.grants <= 2
 

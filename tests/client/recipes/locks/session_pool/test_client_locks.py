@@ -6,7 +6,7 @@ import pytest
 import trio
 
 from coord.client.recipes.locks.session_pool.state import IDLE_CHECK_S
-from coord.errors import ClientClosed, LockLost, LockTimeout
+from coord.errors import ClientClosed, LockLost, LockTimeout, LockUnreachable
 from tests.client.recipes.async_rig import ONE, run_scenario
 
 KINDS = {
@@ -265,7 +265,7 @@ def test_an_outage_is_named_by_a_timeout_and_outlasted_without_one():
         network.cut(ONE)
         # The first waits for the cluster, the second for the first one's key, and the third for a new session.
         for wait in (1, 1, 20):
-            with pytest.raises(LockTimeout, match=r"no endpoint.*refused"):
+            with pytest.raises(LockUnreachable, match=r"no endpoint.*refused"):
                 await hold(client.lock("a", wait=wait), 0)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(hold, client.lock("b"), 0)
@@ -289,10 +289,10 @@ async def test_a_wait_ends_at_the_limit_of_leases(node, client, other):
     async with trio.open_nursery() as nursery:
         nursery.start_soon(hold, client.semaphore("a", 1), 0)
         await trio.sleep(0.1)
-        with pytest.raises(LockTimeout, match="another task"):
+        with pytest.raises(LockUnreachable, match="another task"):
             await hold(client.semaphore("a", 1, wait=1), 0)
         for wait in (0, 1.2):
-            with pytest.raises(LockTimeout, match="limit of leases"):
+            with pytest.raises(LockUnreachable, match="limit of leases"):
                 await hold(client.lock("b", wait=wait), 0)
         node.leases_max = None
 

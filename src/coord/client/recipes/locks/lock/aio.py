@@ -27,9 +27,9 @@ class Lock(Ownership, HeldLock):
 class LockContext(Reusable[OwnershipT], AbstractAsyncContextManager[OwnershipT]):
     """The async context manager that holds a lock or a leadership while its block runs.
 
-    Entering raises `LockTimeout` after `wait` seconds, and `SessionLost` if the session is lost. Several tasks may
-    enter the same object, any number of times, and they wait for each other. Each entry gets its own contender, fencing
-    token and cancel scope, from the `Acquisition` that `begin` creates for it.
+    Entering raises `LockTaken` or `LockUnreachable` after `wait` seconds, and `SessionLost` if the session is lost.
+    Several tasks may enter the same object, any number of times, and they wait for each other. Each entry gets its own
+    contender, fencing token and cancel scope, from the `Acquisition` that `begin` creates for it.
     """
 
     def __init__(self, driver: Driver, begin: Callable[[Terms, Asker], Acquisition[OwnershipT]], terms: Terms) -> None:

@@ -6,16 +6,10 @@ written out and not generated at run time, so that another process can unpickle 
 
 from __future__ import annotations
 
-import math
 from typing import Final
 
 from coord import errors
-from coord.client.program.log import show
 from coord.errors import CoordError, LockUnreachable
-from coord.runtime.real_time import monotonic
-
-_WARNING_PAUSE_S: Final = 60.0
-_next_warning_at = -math.inf
 
 
 class LockConnectionFailed(LockUnreachable, errors.ConnectionFailed):
@@ -63,17 +57,3 @@ def as_unreachable(outage: CoordError) -> LockUnreachable:
     error = kind(str(outage))
     vars(error).update(vars(outage))
     return error
-
-
-def warn_of_unreachable(error: BaseException) -> None:
-    """Warn that a lock could not be acquired because of an outage, at most once a minute.
-
-    Otherwise a program that catches `LockTimeout` would silently skip its work, as if somebody else held the lock.
-    """
-    global _next_warning_at  # noqa: PLW0603  # process-wide, as a program may open a client per task
-    if (now := monotonic()) >= _next_warning_at:
-        _next_warning_at = now + _WARNING_PAUSE_S
-        show(
-            "a lock could not be acquired because the cluster is unavailable or out of space, so the lock may in fact "
-            f"be free: {error}"
-        )

@@ -55,7 +55,7 @@ def first_items(state: QueueState, prefix: bytes) -> Steps[list[KeyValue]]:
         if head.repairs:
             try:
                 yield from call(requests.txn([], head.repairs, []))
-            except (Unavailable, DeadlineExceeded, ConnectionFailed, ResourceExhausted):
+            except (Unavailable, OutcomeUnknown, DeadlineExceeded, ConnectionFailed, ResourceExhausted):
                 yield Pause(PAUSE_S)
         else:
             yield head.change
@@ -72,8 +72,6 @@ def take(prefix: bytes, item: KeyValue, timeout: float | None = None) -> Steps[b
     is_same = mod_revision(item.key) == item.mod_revision
     try:
         reply = yield from call(requests.txn([is_same], delete_with_record(prefix, item.key), []), timeout)
-    except OutcomeUnknown:
-        raise
     except (Unavailable, DeadlineExceeded, ConnectionFailed):
         return None
     except ResourceExhausted as error:

@@ -15,7 +15,7 @@ from typing import Final, cast
 
 from attrs import define
 
-from coord.client.core.retry import is_at_limit
+from coord.client.core.retry import is_at_limit, is_outage
 from coord.client.layout.records import checked_name
 from coord.client.program.log import LOG
 from coord.client.recipes.locks.lease.deadline import LeaseDeadline
@@ -34,7 +34,7 @@ from coord.client.recipes.workers.supervisor.handlers import Handler, NotRun
 from coord.client.recipes.workers.supervisor.slots import Routine, Slot
 from coord.client.recipes.workers.supervisor.timer import Durations
 from coord.client.txn import Key, integer, key_bytes
-from coord.errors import CoordError, LockLost, LockTimeout, QuotaExceeded, RunFailed, SessionLost
+from coord.errors import CoordError, LockLost, LockTimeout, LockUnreachable, QuotaExceeded, RunFailed, SessionLost
 from coord.runtime import real_time
 from coord.types import LeaseId
 
@@ -237,8 +237,9 @@ def caller(
         job.retries = retries
         try:
             await session._once(job, partial(slot.perform, work, durations), None)
-        except (RunFailed, LockTimeout) as error:
-            if slot.has_failed:
+        except (RunFailed, LockTimeout, LockUnreachable) as error:
+            # An outage that ends the call before its wait is over skips no run: the slot tries again.
+            if slot.has_failed or is_outage(error):
                 raise
             LOG.error("a scheduled run of a job is skipped: %s", error)
         except (LockLost, SessionLost):

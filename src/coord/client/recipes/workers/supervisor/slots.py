@@ -65,7 +65,7 @@ class Refusals:
             rest = [left for one in error.exceptions if (left := self.without(driver, one)) is not None]
             return error.derive(rest) if rest else None
         refusal = error.__cause__ if isinstance(error, RefusedInDoubt) else error
-        if not (_is_refusal(error) or refusal is driver.core.refusal):
+        if not (_is_refusal(refusal) or refusal is driver.core.refusal):
             return error
         if driver.now() >= self._logged_at + _REMINDER_S:
             self._logged_at = driver.now()
@@ -77,7 +77,7 @@ class Refusals:
         return None
 
 
-def _is_refusal(error: Exception) -> bool:
+def _is_refusal(error: BaseException | None) -> bool:
     if isinstance(error, ConnectionFailed):
         return not error.may_pass
     is_of_login = isinstance(error, ApiError) and error.kind in (Kind.NO_LOGIN, Kind.WRONG_PASSWORD)
