@@ -4,12 +4,11 @@
 
 import asyncio
 import logging
-import pickle
 import subprocess
 import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, nullcontext, suppress
+from contextlib import ExitStack, nullcontext
 
 import pytest
 
@@ -149,33 +148,17 @@ def in_except(shared):
         shared.release()
 
 
-def after_another_error(shared):
+def after_the_error_was_handled(shared):
     try:
-        try:
-            shared.acquire()
-        except LockTaken:
-            raise KeyError(409) from None
-    finally:
-        shared.release()
-
-
-def in_a_group(shared):
-    with pytest.raises(LockTaken) as caught:
         shared.acquire()
-    try:
-        raise ExceptionGroup("tasks", [caught.value])
+    except LockTaken:
+        pass
     finally:
         shared.release()
 
 
-def after_retries(shared):
-    """tenacity raises its own error from the last failure, outside any `except`."""
-    with pytest.raises(LockTaken) as caught:
-        shared.acquire()
-    try:
-        raise TimeoutError from caught.value
-    finally:
-        shared.release()
+def without_an_acquire(shared):
+    shared.release()
 
 
 def in_an_exit_stack(shared):
@@ -185,45 +168,65 @@ def in_an_exit_stack(shared):
 
 
 @pytest.mark.parametrize(
-    "request_", [in_finally, in_except, after_another_error, in_a_group, after_retries, in_an_exit_stack]
+    "request_", [in_finally, in_except, after_the_error_was_handled, without_an_acquire, in_an_exit_stack]
 )
-def test_a_thread_that_handles_its_failed_acquire_frees_no_lock(client, pool, request_):
+def test_a_thread_frees_no_lock_of_another(client, pool, request_):
     shared = client.lock("a", wait=0)
     held = shared.acquire()
-    assert "its acquire() failed" in str(pool.submit(request_, shared).exception())
+    with pytest.raises(RuntimeError, match=r"call release\(\) on the object that acquire"):
+        pool.submit(request_, shared).result()
     client.put("k", b"", fence=held)
 
 
-def test_a_thread_frees_a_lock_again_once_it_has_handled_its_failure(client, pool):
-    shared = client.lock("a", wait=0)
+def test_a_second_release_does_not_free_the_next_holder(client, pool):
+    shared = client.lock("a")
+    shared.acquire()
+    shared.release()
+    second = pool.submit(shared.acquire).result()
+    with pytest.raises(RuntimeError, match="already released"):
+        shared.release()
+    assert not second.is_lost
+    pool.submit(shared.release).result()
+    assert second.is_lost
 
-    def request():
-        with suppress(LockTaken):
-            shared.acquire()
-        try:
-            raise KeyError
-        except KeyError:
+
+def test_each_task_of_a_thread_releases_its_own_permit(client):
+    shared = client.semaphore("a", 2, wait=5)
+
+    async def stranger():
+        with pytest.raises(RuntimeError, match="has not acquired"):
             shared.release()
 
-    held = shared.acquire()
-    pool.submit(request).result()
-    assert held.is_lost
+    async def acquire():
+        return shared.acquire()
+
+    async def main():
+        own = shared.acquire()
+        other = await asyncio.create_task(acquire())
+        await asyncio.create_task(stranger())
+        shared.release()
+        await stranger()
+        assert (own.is_lost, other.is_lost) == (True, False)
+
+    asyncio.run(main())
 
 
-def test_only_the_failure_of_this_thread_and_object_forbids_a_release(client, pool):
-    shared = client.lock("a", wait=0)
-    held = pool.submit(shared.acquire).result()
-    try:
-        client.lock("a", wait=0).acquire()
-    except LockTaken:
+def test_a_release_inside_a_block_frees_what_the_thread_has_acquired(client):
+    shared = client.read_lock("a", wait=5)
+    acquired = shared.acquire()
+    with shared as entered:
         shared.release()
-    assert held.is_lost
-    held = pool.submit(shared.acquire).result()
-    try:
-        pool.submit(shared.acquire).result()
-    except LockTaken:
-        shared.release()
-    assert held.is_lost
+        assert (acquired.is_lost, entered.is_lost) == (True, False)
+
+
+def test_another_thread_leaves_a_block_and_not_what_a_third_has_acquired(client, pool):
+    shared = client.semaphore("a", 2)
+    stack = ExitStack()
+    entered = stack.enter_context(shared)
+    with ThreadPoolExecutor(1) as third:
+        acquired = third.submit(shared.acquire).result()
+        pool.submit(stack.close).result()
+    assert (entered.is_lost, acquired.is_lost) == (True, False)
 
 
 def test_the_holder_releases_also_after_its_second_acquire_has_failed(client):
@@ -232,39 +235,6 @@ def test_the_holder_releases_also_after_its_second_acquire_has_failed(client):
     with pytest.raises(ValueError, match="release it first"):
         in_finally(shared)
     assert held.is_lost
-
-
-def test_the_error_of_a_failed_acquire_is_pickled(client, pool):
-    shared = client.lock("a", wait=0)
-    shared.acquire()
-    error = pool.submit(shared.acquire).exception()
-    assert type(pickle.loads(pickle.dumps(error))) is LockTaken
-    shared.release()
-
-
-def test_an_error_that_is_its_own_context_delays_no_release(client, pool):
-    shared = client.lock("a")
-    held = pool.submit(shared.acquire).result()
-    try:
-        raise KeyError
-    except KeyError as error:
-        error.__context__ = error
-        shared.release()
-    assert held.is_lost
-
-
-def test_a_stranger_does_not_choose_among_several_holders(client, pool):
-    shared = client.semaphore("a", 2)
-    with ThreadPoolExecutor(1) as other:
-        first = pool.submit(shared.acquire).result()
-        second = other.submit(shared.acquire).result()
-        with pytest.raises(
-            RuntimeError, match=r"several other threads do; call release\(\) on the object that acquire"
-        ):
-            shared.release()
-    first.release()
-    shared.release()
-    assert second.is_lost
 
 
 def test_a_release_without_an_acquire_is_refused(client):
@@ -300,35 +270,27 @@ def test_two_tasks_of_a_thread_do_not_share_a_reentrant_block(client):
     asyncio.run(first())
 
 
-def test_release_frees_no_block_and_nothing_after_any_other_failure(client, pool, monkeypatch):
+def test_release_frees_no_block(client, pool):
     shared = client.lock("a")
     with shared as held:
         with pytest.raises(RuntimeError, match="this thread has not acquired"):
             shared.release()
         assert "this thread has not acquired" in str(pool.submit(shared.release).exception())
         assert not held.is_lost
-    held = pool.submit(shared.acquire).result()
-    monkeypatch.setattr(shared, "_enter", lambda frame: sys.exit())
-    with pytest.raises(RuntimeError, match="this thread does not hold it"):
-        in_finally(shared)
-    assert not held.is_lost
 
 
-def test_a_failure_is_forgotten_after_a_success(client, pool):
+def test_released_locks_do_not_pile_up(client):
     shared = client.lock("a", wait=0)
-    held = pool.submit(shared.acquire).result()
-    with pytest.raises(LockTaken):
-        shared.acquire()
-    held.release()
     shared.acquire()
     shared.release()
+    shared.acquire().release()
     shared.acquire()
-    assert len(shared._blocks) == 1, "released locks do not pile up"
+    assert len(shared._blocks) == 1
     shared.release()
 
 
 @pytest.mark.parametrize("is_same_thread", [False, True])
-def test_a_lock_that_was_taken_anew_can_be_handed_on(client, pool, is_same_thread):
+def test_release_frees_the_lock_that_was_taken_anew(client, is_same_thread):
     shared = client.lock("a", wait=5)
     with ThreadPoolExecutor(1) as other:
         first = shared.acquire() if is_same_thread else other.submit(shared.acquire).result()
@@ -336,7 +298,7 @@ def test_a_lock_that_was_taken_anew_can_be_handed_on(client, pool, is_same_threa
         assert first.lost.wait(5)
         shared.acquire()
         assert len(shared._blocks) == 2 - is_same_thread
-        pool.submit(shared.release).result()
+        shared.release()
     assert not list(client.range("a/", prefix=True))
 
 
