@@ -15,7 +15,7 @@ from typing import Any, Final, Self, TypeVar
 
 from attrs import define, field
 
-from coord.client.program.misuse import true_with_warning
+from coord.client.program.misuse import refuse_truth
 from coord.client.requests import RangeOptions
 from coord.client.responses import RangeResponse
 from coord.client.txn import Key, interval
@@ -237,4 +237,4 @@ class Pages:
         return kv
 
     def __bool__(self) -> bool:
-        return true_with_warning("iterate over it")
+        refuse_truth("iterate over it")

@@ -17,7 +17,6 @@ from attrs import frozen
 
 from coord.client.header import Header as Header
 from coord.client.program.lazy import LazyModule
-from coord.client.program.misuse import true_with_warning
 from coord.protocol.entries import Member
 from coord.types import Event, EventType, KeyValue, LeaseId, Revision
 
@@ -39,7 +38,7 @@ class DeleteResponse:
     prev_kvs: list[KeyValue]
 
     def __bool__(self) -> bool:
-        return self.deleted > 0 or true_with_warning("test `.deleted`")
+        return self.deleted > 0
 
 
 @frozen
@@ -55,7 +54,7 @@ class RangeResponse:
     count: int
 
     def __bool__(self) -> bool:
-        return bool(self.kvs or self.count) or true_with_warning("test `.count`")
+        return bool(self.kvs or self.count)
 
 
 @frozen
@@ -70,7 +69,7 @@ class TxnResponse:
     responses: list[PutResponse | DeleteResponse | RangeResponse | TxnResponse]
 
     def __bool__(self) -> bool:
-        return self.succeeded or true_with_warning("test `.succeeded`")
+        return self.succeeded
 
 
 @frozen

@@ -9,7 +9,6 @@ from typing import Any, Final
 from attrs import evolve, frozen
 
 from coord.client.fence import KeyFence
-from coord.client.program.misuse import true_with_warning
 from coord.client.requests import Request, lease_revoke
 from coord.client.responses import Header, LeaseRevokeResponse
 from coord.client.txn import Key, integer, key_bytes
@@ -92,7 +91,7 @@ class LocksResponse:
     It can lie far in the future if a clock was wrong at the time."""
 
     def __bool__(self) -> bool:
-        return bool(self.locks) or true_with_warning("test `.locks`")
+        return bool(self.locks)
 
 
 @frozen

@@ -8,7 +8,6 @@ from typing import Any
 from attrs import field, frozen
 
 from coord.client.header import Header
-from coord.client.program.misuse import true_with_warning
 from coord.errors import Kind, not_current
 from coord.protocol.entries import Member
 from coord.types import AlarmType, Holder, LeaseId, PermissionType
@@ -37,7 +36,7 @@ class LeaseTimeToLiveResponse:
     holder: Holder | None = field(default=None, eq=False)
 
     def __bool__(self) -> bool:
-        return self.ttl_s >= 0 or true_with_warning("test `.ttl_s >= 0`")
+        return self.ttl_s >= 0
 
 
 @frozen
@@ -168,7 +167,7 @@ class AlarmResponse:
     alarms: list[Alarm]
 
     def __bool__(self) -> bool:
-        return bool(self.alarms) or true_with_warning("test `.alarms`")
+        return bool(self.alarms)
 
 
 @frozen
@@ -187,7 +186,7 @@ class AuthStatusResponse:
     revision: int
 
     def __bool__(self) -> bool:
-        return self.enabled or true_with_warning("test `.enabled`")
+        return self.enabled
 
 
 @frozen
@@ -262,7 +261,7 @@ class Health:
     cluster_id: int = 0
 
     def __bool__(self) -> bool:
-        return self.is_healthy or true_with_warning("test `.is_healthy`")
+        return self.is_healthy
 
 
 def why_not_current(status: StatusResponse) -> str:

@@ -1,8 +1,7 @@
-"""Errors and warnings for programs that misuse the client's objects. Each message explains the correct use."""
+"""Errors for programs that misuse the client's objects. Each message explains the correct use."""
 
 from __future__ import annotations
 
-import warnings
 import weakref
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, ClassVar, NoReturn
@@ -24,12 +23,9 @@ def require_exactly_once(exactly_once: bool) -> None:
         )
 
 
-def true_with_warning(remedy: str) -> bool:
-    """Warn and return True. This is for the `__bool__` of an object that a program may wrongly expect to be falsy."""
-    warnings.warn(
-        f"this object is always true in a condition: {remedy}, or test `is not None`", RuntimeWarning, stacklevel=3
-    )
-    return True
+def refuse_truth(remedy: str) -> NoReturn:
+    """Raise `TypeError`. This is for the `__bool__` of an object that looks like an answer, but has asked nothing."""
+    raise TypeError(f"this object cannot be used as a condition: {remedy}, or test `is not None`")
 
 
 def if_forgotten(one: object, call: Callable[..., object], *arguments: object) -> weakref.finalize[..., Any]:

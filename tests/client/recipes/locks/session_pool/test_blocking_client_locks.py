@@ -167,28 +167,12 @@ def test_a_child_has_its_own_session_and_can_use_an_exported_fence(client):
         client.put("k", b"", fence=text)
 
 
-def test_a_lock_is_no_condition(client):
-    for mistake in (
-        lambda: 1 if client.lock("a", wait=0) else 2,
-        lambda: not client.semaphore("a", 2),
-        lambda: bool(client.session().lock("a")),
-    ):
-        with pytest.raises(TypeError, match="testing a lock in a condition does not acquire it"):
-            mistake()
-
-    def by_a_variable():
-        got_it = client.lock("a", wait=0)
-        return 1 if got_it else 2
-
-    with pytest.warns(RuntimeWarning, match="lock 'a' was tested, but never entered"):
-        by_a_variable()
-
-
-def test_an_optional_lock_may_be_tested(client):
-    lock = client.lock("a", wait=0) if client else None
-    with lock or nullcontext() as one, (client.lock("b") if client else None) or nullcontext() as other:
-        assert one.fence < other.fence
-    assert lock
+def test_a_lock_is_no_condition_even_after_it_was_entered(client):
+    lock = client.lock("a", wait=0)
+    with lock as held:
+        assert held
+    with pytest.raises(TypeError, match="pass wait=0 and catch LockTaken, or test `is not None`"):
+        lock or nullcontext()
 
 
 def test_at_the_limit_of_leases_a_reader_gets_the_session_of_another(listener, client):

@@ -6,7 +6,7 @@ from contextlib import AbstractAsyncContextManager
 from types import TracebackType
 
 from coord.client.driver import Driver
-from coord.client.program.misuse import true_with_warning
+from coord.client.program.misuse import refuse_truth
 from coord.client.recipes.locks.barrier import steps
 from coord.client.recipes.locks.barrier.steps import Party
 from coord.client.recipes.locks.lease.aio import LeaseHolder
@@ -30,7 +30,7 @@ class Barrier:
         self._key = key_bytes(name)
 
     def __bool__(self) -> bool:
-        return true_with_warning("call `wait`")
+        refuse_truth("call `wait`")
 
     async def hold(self, value: bytes = b"", *, lease: int = 0) -> bool:
         """Put the barrier up. Returns False if it was up already.
@@ -62,7 +62,7 @@ class DoubleBarrier(AbstractAsyncContextManager["DoubleBarrier"]):
         self._scope = session.driver.loop.scope()
 
     def __bool__(self) -> bool:
-        return true_with_warning("enter it with `async with` to wait for the other parties")
+        refuse_truth("enter it with `async with` to wait for the other parties")
 
     async def __aenter__(self) -> DoubleBarrier:
         session = self._session

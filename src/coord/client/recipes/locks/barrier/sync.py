@@ -7,7 +7,7 @@ from functools import partial
 
 from coord.client import requests
 from coord.client.clock import ends_at
-from coord.client.program.misuse import true_with_warning
+from coord.client.program.misuse import refuse_truth
 from coord.client.recipes.locks.barrier import steps
 from coord.client.recipes.locks.barrier.aio import DoubleBarrier
 from coord.client.recipes.locks.barrier.steps import Party
@@ -37,7 +37,7 @@ class BlockingBarrier:
         self._key = key_bytes(name)
 
     def __bool__(self) -> bool:
-        return true_with_warning("call `wait`")
+        refuse_truth("call `wait`")
 
     def hold(self, value: bytes = b"", *, lease: int = 0) -> bool:
         """Put the barrier up. Returns False if it was up already.
@@ -74,7 +74,7 @@ class BlockingDoubleBarrier(Bridged[DoubleBarrier], AbstractContextManager["Bloc
         self._party = party
 
     def __bool__(self) -> bool:
-        return true_with_warning("enter it with `with` to wait for the other parties")
+        refuse_truth("enter it with `with` to wait for the other parties")
 
     def _bridge(self) -> Entered[DoubleBarrier]:
         session = self._session

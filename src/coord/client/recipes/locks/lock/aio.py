@@ -39,7 +39,6 @@ class LockContext(Reusable[OwnershipT], AbstractAsyncContextManager[OwnershipT])
 
     async def __aenter__(self) -> OwnershipT:
         self._driver.require_own_run()
-        self._note_entry()
         task = weak_task(self._driver.loop.task())
         frame = sys._getframe(1)
         acquisition = self._begin(self._terms, Asker(task))

@@ -6,7 +6,7 @@ from contextlib import AbstractAsyncContextManager
 from typing import Self
 
 from coord.client.driver import Driver
-from coord.client.program.misuse import true_with_warning
+from coord.client.program.misuse import refuse_truth
 from coord.client.recipes.views.cache.aio import RangeCache
 from coord.client.recipes.views.observer.state import Owner, owner_among
 from coord.client.txn import Key, key_bytes
@@ -39,7 +39,7 @@ class Observation(AbstractAsyncContextManager["Observation"]):
         self._has_yielded = False
 
     def __bool__(self) -> bool:
-        return self._is_entered or true_with_warning("enter it to read the owner")
+        return self._is_entered or refuse_truth("enter it to read the owner")
 
     async def __aenter__(self) -> Self:
         if self._is_entered:

@@ -6,7 +6,7 @@ from contextlib import AbstractContextManager
 from typing import Self
 
 from coord.client.clock import ends_at
-from coord.client.program.misuse import true_with_warning
+from coord.client.program.misuse import refuse_truth
 from coord.client.recipes.views.cache.sync import BlockingRangeCache
 from coord.client.recipes.views.observer.state import Owner, owner_among
 from coord.client.sync.driver import BlockingDriver
@@ -42,7 +42,7 @@ class BlockingObservation(AbstractContextManager["BlockingObservation"]):
         self._has_yielded = False
 
     def __bool__(self) -> bool:
-        return self._is_entered or true_with_warning("enter it to read the owner")
+        return self._is_entered or refuse_truth("enter it to read the owner")
 
     def __enter__(self) -> Self:
         if self._is_entered:

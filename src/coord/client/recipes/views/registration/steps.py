@@ -10,7 +10,7 @@ from typing import Any, ClassVar
 from attrs import define, field, frozen
 
 from coord.client import requests
-from coord.client.program.misuse import true_with_warning
+from coord.client.program.misuse import refuse_truth
 from coord.client.recipes.locks.lease.claims import remove_key
 from coord.client.recipes.views.discovery.instances import Instance, instance_key
 from coord.client.steps import Steps, call
@@ -134,7 +134,7 @@ class RegistrationState(ABC):
         self._is_entered = False
 
     def __bool__(self) -> bool:
-        return self._is_open or true_with_warning("enter it and test `.is_registered`")
+        return self._is_open or refuse_truth("enter it and test `.is_registered`")
 
     @property
     def _is_open(self) -> bool:
