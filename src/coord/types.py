@@ -6,8 +6,8 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from enum import IntEnum
-from typing import Any, NamedTuple, NewType, NoReturn
+from enum import Enum, IntEnum
+from typing import Any, Final, NamedTuple, NewType, NoReturn
 
 from attrs import frozen
 
@@ -202,6 +202,15 @@ class Holder:
     def from_wire(wire: Sequence[Any] | None) -> Holder | None:
         """Build a `Holder` from its wire form (the rule `holder` in coord.cddl), or return None for null."""
         return Holder(*wire[: len(Holder.__match_args__)]) if wire else None
+
+
+class Deletion(Enum):
+    """The type of `coord.DELETE`, which the function of an `update` returns to delete the key."""
+
+    DELETE = "DELETE"
+
+
+DELETE: Final = Deletion.DELETE
 
 
 def host_of(address: str) -> str:

@@ -10,6 +10,7 @@ import trio
 import trio.lowlevel
 
 import coord
+from coord import DELETE
 from coord.client.core.retry import is_outage
 from coord.codec import encode
 from coord.errors import (
@@ -489,7 +490,7 @@ def test_update_retries_after_a_concurrent_write() -> None:
             kv = await client.get("n")
             assert kv is not None
             assert kv.lease == lease
-            await client.update("n", lambda value: None)
+            await client.update("n", lambda value: DELETE)
             assert await client.get("n") is None
 
     run(test)

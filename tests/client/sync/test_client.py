@@ -12,6 +12,7 @@ import pytest
 
 import coord
 from bench.launcher import until
+from coord import DELETE
 from coord.client.sync.client import BlockingClient
 from coord.errors import (
     ApiError,
@@ -61,7 +62,9 @@ def test_each_method_returns_what_the_node_answered() -> None:
         ):
             client.put_many({"m1": b"", "m2": bytes(3_000_000)})
         client.update("n", lambda value: b"1")
-        client.update("n", lambda value: None)
+        with pytest.raises(TypeError, match="returned None for a key that exists"):
+            client.update("n", lambda value: None)
+        client.update("n", lambda value: DELETE)
         assert client.get("n") is None
         assert client.delete("k0") == 1
         assert client.delete_response("k", prefix=True, prev_kv=True).prev_kvs[0].key == b"k1"

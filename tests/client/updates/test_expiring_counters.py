@@ -8,6 +8,7 @@ from types import SimpleNamespace
 import pytest
 import trio
 
+from coord import DELETE
 from coord.client.fence import KeyFence
 from coord.client.recipes.workers.once.completion import Completion
 from coord.errors import DeadlineExceeded, FenceLost, OutcomeUnknown
@@ -46,7 +47,7 @@ async def test_a_window_costs_two_more_requests(node, network, client):
 
 @scenario(2)
 async def test_a_key_that_the_client_last_saw_absent_gets_no_lease_if_it_exists(node, network, client, other):
-    await client.update("n", lambda _: None)
+    await client.update("n", lambda _: DELETE)
     await other.put("n", b"5")
     assert (await client.increment("n", ttl=60), node.grants) == (6, 0)
 

@@ -7,6 +7,7 @@ from functools import partial
 import pytest
 import trio
 
+from coord import DELETE
 from coord.client.updates.aio import Updates
 from coord.client.updates.turns import IDLE_LINES_MAX, TURN_S, Lines, Seen, Turn
 from coord.errors import AnswerGone, DeadlineExceeded, OutcomeUnknown
@@ -28,8 +29,22 @@ async def test_change_never_gets_a_value_from_before_its_call(node, network, cli
     await client.update("n", add_one)
     await other.put("n", b"7")
     seen = []
-    await client.update("n", lambda value: seen.append(value))
+    await client.update("n", lambda value: seen.append(value) or value)
     assert seen == [b"7"]
+
+
+@scenario()
+async def test_only_delete_deletes_the_key(node, network, client):
+    for returned in (None, DELETE):
+        await client.update("n", lambda _, returned=returned: returned)
+        assert await client.get("n") is None
+    await client.put("n", b"")
+    with pytest.raises(TypeError, match=r"coord\.DELETE"):
+        await client.update("n", lambda _: None)
+    assert (await client.get("n")).version == 1
+    await client.update("n", lambda _: DELETE)
+    assert await client.get("n") is None
+    assert is_tidy(client)
 
 
 def decline(value):

@@ -16,6 +16,7 @@ from coord.client.driver import Driver
 from coord.client.updates.turns import Lines, Seen, Turn
 from coord.errors import CoordError
 from coord.runtime import forks
+from coord.types import Deletion
 
 
 @define(eq=False)
@@ -80,6 +81,17 @@ async def await_turn(driver: Driver, lines: Lines, turn: Turn, deadline: float) 
 async def _read(driver: Driver, key: bytes, timeout: float) -> Seen:
     kvs = (await driver.send(requests.range_(key, {}, 0), timeout)).kvs
     return Seen.of(kvs[0] if kvs else None)
+
+
+def new_value(seen: Seen, returned: bytes | Deletion | None) -> bytes | None:
+    """Return the value that `change` has asked for after it got `seen`, or None if the key is to be absent."""
+    if returned is None and seen.value is not None:
+        # A forgotten `return` must not delete the key.
+        raise TypeError(
+            "the function of update() returned None for a key that exists: return the new value, the old value to "
+            "keep it, or coord.DELETE to delete the key"
+        )
+    return None if returned is Deletion.DELETE else returned
 
 
 @define(eq=False)
