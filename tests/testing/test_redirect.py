@@ -124,7 +124,7 @@ def test_a_client_that_was_in_use_goes_back_to_its_cluster(
         from app import client, held, session, watch
 
         def test_with(coord_endpoints):
-            assert client.revision == 0
+            assert client._driver.core.revision == 0
             assert client.get("at import", serializable=True) is None
             with client.lock("held", wait=0):
                 time.sleep(3)  # the real lock needs renewals meanwhile

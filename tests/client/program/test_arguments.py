@@ -83,7 +83,6 @@ async def unexplained(client: Any) -> list[str]:
 
 
 @pytest.mark.slow
-@pytest.mark.filterwarnings("ignore:.*before it is entered")
 def test_a_wrong_type_gets_the_name_of_its_argument(coord_endpoints: str) -> None:
     async def test() -> list[str]:
         async with coord.connect(coord_endpoints) as client:

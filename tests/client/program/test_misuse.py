@@ -11,7 +11,7 @@ import pytest
 import trio
 
 import coord
-from coord.errors import NoInstance, SessionLost
+from coord.errors import SessionLost
 from tests.client.recipes.views.discovery.test_instances import pair as a_pair
 from tests.client.trio_fakes import a_client, a_network, run
 
@@ -118,24 +118,62 @@ def test_another_run_of_trio_is_refused_and_costs_the_client_nothing() -> None:
     run(test)
 
 
+def refuse_reads_before_entry(client: Any, keyword: str) -> None:
+    api = client.discover("api")
+    for read in (
+        api.pick,
+        lambda: api.use().__enter__(),
+        lambda: list(api),
+        lambda: len(api),
+        lambda: api.instances,
+        lambda: api.version,
+        lambda: api.is_stale,
+        lambda: api.stale_since,
+        lambda: client.observe("db").is_stale,
+        lambda: client.session().lease,
+    ):
+        with pytest.raises(TypeError, match=f"before it is entered: write `{keyword} client"):
+            read()
+
+
 def test_a_recipe_that_was_not_entered_says_how_to_enter_it() -> None:
-    remedy = r"before it is entered: write `{}with client\.discover"
     with coord.connect_sync(ENDPOINT) as client:
-        view = client.discover("api")
-        for pick in (view.pick, view.use().__enter__):
-            with pytest.raises(NoInstance, match=remedy.format("")):
-                pick()
-        with pytest.warns(RuntimeWarning, match=remedy.format("")) as warned:
-            assert (list(view), len(view), view.instances) == ([], 0, ())
-        assert {warning.filename for warning in warned} == {__file__}
+        refuse_reads_before_entry(client, "with")
+        for wait in (client.observe("db").next, lambda: client.discover("api").changed(-1)):
+            with pytest.raises(TypeError, match="before it is entered: write `with client"):
+                wait()
 
     async def test(nursery: trio.Nursery) -> None:
         async with a_client(a_network(nursery, "n1:1")) as client:
-            view = client.discover("api")
-            with pytest.raises(NoInstance, match=remedy.format("async ")):
-                view.pick()
-            with pytest.warns(RuntimeWarning, match=remedy.format("async ")), trio.move_on_after(1):
-                await view.changed()
+            refuse_reads_before_entry(client, "async with")
+            for wait in (client.observe("db").__anext__, lambda: client.discover("api").changed(-1)):
+                with pytest.raises(TypeError, match="before it is entered: write `async with client"):
+                    await wait()
+
+    run(test)
+
+
+def test_a_client_has_no_revision_before_its_first_answer() -> None:
+    with coord.connect_sync(ENDPOINT) as blocking, pytest.raises(RuntimeError, match="read a key first"):
+        blocking.watch("k", since=blocking.revision + 1)
+
+    async def test(nursery: trio.Nursery) -> None:
+        async with a_client(a_network(nursery, "n1:1")) as client:
+            with pytest.raises(RuntimeError, match="read a key first"):
+                client.watch("k", since=client.revision + 1)
+            await client.get("k")
+            assert client.revision == 1
+
+    run(test)
+
+
+def test_a_view_does_not_call_a_key_outside_its_prefix_absent() -> None:
+    async def test(nursery: trio.Nursery) -> None:
+        async with a_client(a_network(nursery, "n1:1")) as client, client.view("flags/") as flags:
+            for look_up in (flags.get, flags.__getitem__, flags.__contains__):
+                with pytest.raises(ValueError, match="give the whole key"):
+                    look_up("dark")
+            assert "flags/dark" not in flags
 
     run(test)
 

@@ -131,7 +131,7 @@ class LeaseHolder(LeaseState):
         is_left_to_expire = self._is_replacement and self._ended.is_set()
         may_list_instance = self._is_replaced
         self._give_up("it was closed")
-        lease = self.lease  # 0 if the grant has failed
+        lease = self.lease_deadline.lease  # 0 if the grant has failed
         if await self._revoke(lease) or not lease or is_left_to_expire:
             return
         if may_list_instance and self._claims:

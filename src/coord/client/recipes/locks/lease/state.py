@@ -21,7 +21,8 @@ class LeaseState(Unpicklable, ABC):
         self._clock = clock
         self._requested_ttl_s = integer(ttl_s)
         self.lease_deadline: LeaseDeadline = LeaseDeadline(clock, LeaseId(0))
-        self.lease_deadline.lose(f"it was not entered: write `{keyword} client.session() as session:`")
+        self._how_to_enter = f"write `{keyword} client.session() as session:`"
+        self.lease_deadline.lose(f"it was not entered: {self._how_to_enter}")
         self._was_entered = False
 
     def _note_entry(self) -> None:
@@ -32,8 +33,14 @@ class LeaseState(Unpicklable, ABC):
 
     @property
     def lease(self) -> LeaseId:
-        """The id of the session's lease. A key that is put with `lease=session.lease` is deleted with the session."""
-        return self.lease_deadline.lease
+        """The id of the session's lease. A key that is put with `lease=session.lease` is deleted with the session.
+
+        Raises `TypeError` before the session is entered.
+        """
+        # A put takes lease 0 to mean "no lease", so its key would stay forever.
+        if not (lease := self.lease_deadline.lease):
+            raise TypeError(f"a session has no lease before it is entered: {self._how_to_enter}")
+        return lease
 
     @property
     def ttl_s(self) -> int:

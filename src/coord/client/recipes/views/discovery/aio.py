@@ -75,10 +75,11 @@ class Discovery(ServiceView, AbstractAsyncContextManager["Discovery"]):
         Without `since`, it waits for the next change. Raises `ClientClosed` if the view is closed meanwhile.
         """
         self._driver.require_own_run()
-        if not self._entry_lock.locked():
-            # Warn if the view was never entered, unless another task is entering it right now.
-            self._before_read()
         known = self._version if since is None else integer(since, "since")
+        if self._how_to_enter:
+            # Another task may be entering the view right now.
+            async with self._entry_lock:
+                self._require_entered()
         await self._informer.wait(lambda: self._version != known, "the view of the service was closed")
         return self._instances
 

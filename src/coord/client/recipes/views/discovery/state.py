@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import warnings
 from bisect import bisect_right
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -125,7 +124,7 @@ class ServiceView:
     @property
     def stale_since(self) -> float | None:
         """The time at which the view became stale, on the client's clock; None if it is current."""
-        self._resume()
+        self._before_read()
         return self._stale_since
 
     def pick(self, policy: Policy = "round_robin", *, where: Callable[[Instance], bool] | None = None) -> Instance:
@@ -137,6 +136,7 @@ class ServiceView:
         """
         chosen = self._picker.pick(self._instances, policy, where)
         if chosen is None:
+            self._require_entered()
             raise NoInstance(self._why_none())
         return chosen
 
@@ -150,14 +150,15 @@ class ServiceView:
         return self._picker.using(self.pick(policy, where=where))
 
     def _before_read(self) -> None:
-        """Warn if the view has not been entered, because it would look like a service without instances.
+        self._require_entered()
+        self._resume()
 
-        This is only a warning, because a program may legitimately read a view before entering it.
-        """
+    def _require_entered(self) -> None:
+        """Raise `TypeError` if the view was never entered, because it would look like a service without instances."""
         if self._how_to_enter:
-            warnings.warn(self._why_none(), RuntimeWarning, stacklevel=3)
-        else:
-            self._resume()
+            raise TypeError(
+                f"the view of {self.service} cannot be used before it is entered: write `{self._how_to_enter}`"
+            )
 
     def _resume(self) -> None:
         """Restart the updates after a fork. This hook does nothing here; the blocking client overrides it."""
@@ -195,8 +196,6 @@ class ServiceView:
             self._stale_since = self._clock()
 
     def _why_none(self) -> str:
-        if self._how_to_enter:
-            return f"the view of {self.service} cannot be used before it is entered: write `{self._how_to_enter}`"
         if self._instances:
             return (
                 f"no instance of {self.service} matches: {len(self._instances)} are registered, but none passes the "

@@ -129,15 +129,8 @@ class BlockingDiscovery(ServiceView, AbstractContextManager["BlockingDiscovery"]
         known = self._version if since is None else integer(since, "since")
         self._resume()
 
-        has_waited = False
-
         def is_changed() -> bool:
-            nonlocal has_waited
-            if has_waited:
-                # Warn about a view that was never entered only after the first wait, because another thread may be
-                # about to enter it.
-                self._before_read()
-            has_waited = True
+            self._require_entered()
             return self._version != known
 
         timeout_text = f"the instances of {self.service} have not changed"

@@ -8,7 +8,7 @@ from typing import Self
 from coord.client.driver import Driver
 from coord.client.program.misuse import refuse_truth
 from coord.client.recipes.views.cache.aio import RangeCache
-from coord.client.recipes.views.observer.state import Owner, owner_among
+from coord.client.recipes.views.observer.state import NOT_ENTERED, Owner, owner_among
 from coord.client.txn import Key, key_bytes
 from coord.protocol.locks import interval_of
 
@@ -35,6 +35,7 @@ class Observation(AbstractAsyncContextManager["Observation"]):
         self._prefix = key_bytes(name) + b"/"
         self._cache = RangeCache(driver, *interval_of(self._prefix), timeout)
         self._is_entered = False
+        self._was_entered = False
         self._last: Owner | None = None
         self._has_yielded = False
 
@@ -52,6 +53,7 @@ class Observation(AbstractAsyncContextManager["Observation"]):
         except BaseException:
             self._is_entered = False
             raise
+        self._was_entered = True
         return self
 
     async def __aexit__(self, *_: object) -> None:
@@ -61,13 +63,19 @@ class Observation(AbstractAsyncContextManager["Observation"]):
     @property
     def is_stale(self) -> bool:
         """True while the cluster cannot be reached, so that the last reported owner may be out of date."""
+        self._before_read()
         return not self._cache.is_live
+
+    def _before_read(self) -> None:
+        if not self._was_entered:
+            raise TypeError(NOT_ENTERED.format("async with"))
 
     def __aiter__(self) -> Self:
         return self
 
     async def __anext__(self) -> Owner | None:
         """Wait until the owner or its value changes, and return the owner, or None if there is none."""
+        self._before_read()
         await self._loop.checkpoint()
         while True:
             owner = owner_among(self._prefix, self._cache.kvs.values())

@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from typing import Final
 
 from attrs import frozen
 
 from coord.protocol.locks import is_contender
 from coord.types import KeyValue, LeaseId
+
+NOT_ENTERED: Final = "an observer cannot be read before it is entered: write `{} client.observe(…) as owners:`"
 
 
 @frozen

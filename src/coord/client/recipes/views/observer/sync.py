@@ -8,7 +8,7 @@ from typing import Self
 from coord.client.clock import ends_at
 from coord.client.program.misuse import refuse_truth
 from coord.client.recipes.views.cache.sync import BlockingRangeCache
-from coord.client.recipes.views.observer.state import Owner, owner_among
+from coord.client.recipes.views.observer.state import NOT_ENTERED, Owner, owner_among
 from coord.client.sync.driver import BlockingDriver
 from coord.client.sync.portal import POLL_S
 from coord.client.txn import Key, key_bytes
@@ -38,6 +38,7 @@ class BlockingObservation(AbstractContextManager["BlockingObservation"]):
     def __init__(self, driver: BlockingDriver, name: Key, timeout: float | None) -> None:
         self._prefix = key_bytes(name) + b"/"
         self._cache = BlockingRangeCache(driver, *interval_of(self._prefix), timeout)
+        self._was_entered = False
         self._last: Owner | None = None
         self._has_yielded = False
 
@@ -52,7 +53,7 @@ class BlockingObservation(AbstractContextManager["BlockingObservation"]):
         self._last = None
         self._has_yielded = False
         self._cache.__enter__()
-        self._is_entered = True
+        self._is_entered = self._was_entered = True
         return self
 
     def __exit__(self, *_: object) -> None:
@@ -62,7 +63,12 @@ class BlockingObservation(AbstractContextManager["BlockingObservation"]):
     @property
     def is_stale(self) -> bool:
         """True while the cluster cannot be reached, so that the last reported owner may be out of date."""
+        self._before_read()
         return not self._cache.is_live
+
+    def _before_read(self) -> None:
+        if not self._was_entered:
+            raise TypeError(NOT_ENTERED.format("with"))
 
     def __iter__(self) -> Self:
         return self
@@ -77,6 +83,7 @@ class BlockingObservation(AbstractContextManager["BlockingObservation"]):
         forever.
         """
         until = ends_at(timeout)
+        self._before_read()
         while True:
             owner = owner_among(self._prefix, self._cache.kvs.values())
             if not self._has_yielded or owner != self._last:

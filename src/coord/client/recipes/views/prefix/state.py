@@ -51,9 +51,16 @@ class PrefixView(Mapping[bytes, bytes]):
     def get(self, key: Key, /, default: bytes | Default) -> bytes | Default: ...
 
     def get(self, key: Key, /, default: object = None) -> object:
-        """Return the value of `key`, or `default` if it is absent. The key, text or bytes, includes the prefix."""
+        """Return the value of `key`, or `default` if it is absent. The key, text or bytes, includes the prefix.
+
+        Raises `ValueError` for a key outside the prefix, because the view cannot know whether that exists.
+        """
         self._before_read()
-        value = self._values.get(key_bytes(key))
+        if not (name := key_bytes(key)).startswith(self._prefix):
+            raise ValueError(
+                f"the key {name!r} is outside this view of {self._prefix!r}: give the whole key, including the prefix"
+            )
+        value = self._values.get(name)
         return default if value is None else value
 
     def __iter__(self) -> Iterator[bytes]:

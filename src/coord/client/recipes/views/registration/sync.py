@@ -40,7 +40,7 @@ class BlockingRegistration(RegistrationState, Bridged[Registration], AbstractCon
     def __init__(
         self, session: BlockingLeaseHolder, registrar: Registrar, health: Health, schedule: CheckSchedule | None
     ) -> None:
-        super().__init__(registrar, session.lease)
+        super().__init__(registrar, session.lease_deadline.lease)
         self._session = session
         self._health = health
         self._schedule = schedule
