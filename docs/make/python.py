@@ -180,6 +180,7 @@ def page() -> str:
     """Return the text of the page."""
     public = {name: getattr(coord, name) for name in vars(coord)["__all__"]}
     public = {name: one for name, one in public.items() if name not in vars(errors)}  # errors have their own list
+    del public["DELETE"]  # it is shown with its type
     types = public | named_types([*public.values(), *_functions(coord.op)])
     parts = []
     for title, names in SECTIONS.items():

@@ -76,7 +76,17 @@ from coord.protocol.connections import Connection
 from coord.protocol.entries import Member
 from coord.protocol.ops import Op
 from coord.protocol.user_limits import LimitUse
-from coord.types import AlarmType, CompareResult, CompareTarget, Holder, LeaseId, PermissionType, Revision, UsageKind
+from coord.types import (
+    AlarmType,
+    CompareResult,
+    CompareTarget,
+    Deletion,
+    Holder,
+    LeaseId,
+    PermissionType,
+    Revision,
+    UsageKind,
+)
 
 __all__ = [
     "AcquirableLock",
@@ -105,6 +115,7 @@ __all__ = [
     "Counters",
     "CurrentLock",
     "DeleteResponse",
+    "Deletion",
     "DiffResponse",
     "DiskUsageResponse",
     "EventsResponse",

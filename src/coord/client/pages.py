@@ -23,6 +23,7 @@ from coord.errors import Compacted, CoordError, DeadlineExceeded, Kind, Resource
 from coord.limits import RANGE_PAGE_BYTES
 from coord.types import KeyValue, SortOrder, SortTarget
 
+Item = TypeVar("Item")
 Outcome = TypeVar("Outcome")
 PageRequest = tuple[bytes, RangeOptions]
 Reader = Generator[PageRequest, RangeResponse, Outcome]
@@ -206,7 +207,7 @@ def read(reader: Reader[Outcome], fetch: Fetch) -> Outcome:
     raise AssertionError("unreachable")
 
 
-def pages(cursor: Cursor, fetch: Fetch) -> Iterator[RangeResponse]:
+def pages(cursor: Cursor, fetch: Fetch) -> Generator[RangeResponse]:
     """Yield the remaining pages, at least one."""
     while not cursor.is_last:
         yield read(cursor.next_page(), fetch)
@@ -237,4 +238,24 @@ class Pages:
         return kv
 
     def __bool__(self) -> bool:
-        refuse_truth("iterate over it")
+        return refuse_truth("iterate over it")
+
+
+class BlockingPages(Iterator[Item]):
+    """Wraps the generator of a blocking read, which would be true in a condition even if the range is empty."""
+
+    def __init__(self, items: Generator[Item]) -> None:
+        self._items = items
+
+    def __iter__(self) -> Iterator[Item]:
+        return self._items  # so that a loop pays no call of `__next__` for each key
+
+    def __next__(self) -> Item:
+        return next(self._items)
+
+    def __bool__(self) -> bool:
+        return refuse_truth("iterate over it")
+
+    def close(self) -> None:
+        """End the iteration."""
+        self._items.close()

@@ -32,6 +32,7 @@ async def test_what_has_asked_nothing_is_no_condition(coord_cluster: Cluster) ->
                 unasked += [one.range("k"), one.barrier("b"), one.observe("db"), one.lock("a"), one.semaphore("a", 2)]
                 unasked += [session.double_barrier("b", 2), session.register("api", "a:1")]
                 unasked += [session.read_lock("a"), session.lead("a"), one.queue("q").claim(session)]
+            unasked.append(blocking.range_pages("k"))
     for thing in unasked:
         with pytest.raises(TypeError, match="cannot be used as a condition"):
             bool(thing)

@@ -28,7 +28,7 @@ class FieldsPrinter:
     def get_pages(self, pages: Iterable[r.RangeResponse]) -> Iterator[bytes]:
         first = None
         for page in pages:
-            first = first or page
+            first = page if first is None else first
             lines = _header(page.header) if page is first else []
             for pair in page.kvs:
                 lines += _pair("", pair)

@@ -23,7 +23,7 @@ def require_exactly_once(exactly_once: bool) -> None:
         )
 
 
-def refuse_truth(remedy: str) -> NoReturn:
+def refuse_truth(remedy: str) -> bool:
     """Raise `TypeError`. This is for the `__bool__` of an object that looks like an answer, but has asked nothing."""
     raise TypeError(f"this object cannot be used as a condition: {remedy}, or test `is not None`")
 

@@ -21,7 +21,7 @@ from coord.client.core.credentials import Credentials
 from coord.client.core.retry import TIMEOUT_DEFAULT_S
 from coord.client.core.watch_state import WatchState
 from coord.client.lock_methods import ClientLocks
-from coord.client.pages import PAGE_KEYS_MAX, Cursor, pages
+from coord.client.pages import PAGE_KEYS_MAX, BlockingPages, Cursor, pages
 from coord.client.program.arguments import checked
 from coord.client.program.lazy import LazyModule
 from coord.client.program.misuse import require_exactly_once
@@ -183,7 +183,8 @@ class BlockingClient(ClientLocks["AcquirableLock[BlockingLock]"], BlockingMethod
         self, key: Key, *, page: int = PAGE_KEYS_MAX, timeout: float | None = None, **options: Unpack[RangeOptions]
     ) -> Iterator[r.RangeResponse]:
         """Read an interval as `range` does, and yield the response of each page; `limit` is for all pages together."""
-        return pages(Cursor.of(key, options, page), lambda first, some: self._page(first, some, timeout))
+        cursor = Cursor.of(key, options, page)
+        return BlockingPages(pages(cursor, lambda first, some: self._page(first, some, timeout)))
 
     @checked
     def range(
@@ -207,8 +208,8 @@ class BlockingClient(ClientLocks["AcquirableLock[BlockingLock]"], BlockingMethod
         options["serializable"] = serializable
         if range_end is not None:
             options["range_end"] = range_end
-        for response in self.range_pages(key, page=page, timeout=timeout, **options):
-            yield from response.kvs
+        responses = self.range_pages(key, page=page, timeout=timeout, **options)
+        return BlockingPages(pair for response in responses for pair in response.kvs)
 
     @checked
     def watch(

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import AsyncIterator, Iterator
+from contextlib import contextmanager
+
 import pytest
 import trio
 
@@ -125,3 +128,15 @@ def test_a_permanent_error_is_not_retried() -> None:
             await clean(opened[0])
 
     run_scenario(scenario)
+
+
+def test_a_generator_is_refused_because_it_would_run_unelected() -> None:
+    def plain(client: Client, leadership: Leadership) -> Iterator[None]:
+        yield
+
+    async def of_tasks(client: Client, leadership: Leadership) -> AsyncIterator[None]:
+        yield
+
+    for function in (plain, of_tasks, contextmanager(plain)):
+        with pytest.raises(TypeError, match="after the leadership is released"):
+            coord.elected("job")(function)

@@ -8,7 +8,7 @@ import pickle
 import subprocess
 import sys
 from types import SimpleNamespace
-from uuid import UUID, uuid4
+from uuid import UUID
 
 import cloudpickle
 import pytest
@@ -285,20 +285,16 @@ class NamedFilters(Filters):
 
 
 @pytest.mark.parametrize("value", [{"b": 1, "a": 2}, [{}], (1, [{2}]), Filters({3}), [Filters(({},))]], ids=str)
-def test_a_dict_or_an_inner_set_gets_one_warning_and_keeps_its_name(client, caplog, value):
-    prefix = uuid4()
-    for _ in range(2):
-        assert client.lock(f"{prefix}/{{filters}}")(lambda filters: names())(value) == [f"{prefix}/{value}"]
-    (warning,) = caplog.messages
-    assert warning.startswith("{filters} in the lock's name")
+def test_a_dict_or_an_inner_set_is_refused(client, value):
+    with pytest.raises(TypeError, match=r"^{filters} in the lock's name is or contains a dict or a set"):
+        client.lock("report/{filters}")(lambda filters: names())(value)
 
 
-def test_a_value_whose_text_has_a_fixed_order_gets_no_warning(client, caplog):
+def test_a_value_whose_text_has_a_fixed_order_is_accepted(client):
     cycle = [1]
     cycle.append(cycle)
     for value in ((1, ["{}"]), cycle, Filters(1), NamedFilters({})):
-        client.lock("ordered/{filters[0]}")(lambda filters: None)({0: value})
-    assert not caplog.messages
+        assert client.lock("ordered/{filters[0]}")(lambda filters: names())({0: value}) == [f"ordered/{value}"]
 
 
 TYPED = """

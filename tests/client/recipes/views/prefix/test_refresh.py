@@ -58,7 +58,7 @@ def test_a_view_on_a_slow_member_has_each_finished_write(namespace):
                 revision = await other.put(key, b"1")
                 assert view.revision < revision
                 await view.refresh()
-                assert (view.revision, key in view) == (revision, key != "outside")
+                assert (view.revision, key.encode() in dict(view)) == (revision, key != "outside")
                 await whole.refresh()
                 assert key in whole
             assert [(await anext(stream)).key for _ in range(2)] == [b"p/a", b"p/b"]

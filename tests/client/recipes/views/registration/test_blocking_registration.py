@@ -125,6 +125,16 @@ def test_a_forked_process_deregisters_nothing() -> None:
             assert len(node.keys_below(b"api/")) == 1
 
 
+def test_an_async_check_fails_because_nobody_would_run_it() -> None:
+    async def check() -> bool:
+        return True
+
+    with served() as (_, listener), a_client(listener) as client, client.session() as session:
+        with session.register("api", ADDRESS, check=check) as registration:
+            wait_until(lambda: "check: it returned a coroutine, which would never run" in registration.why_not)
+            assert not registration.is_registered
+
+
 def test_a_check_function_that_blocks_delays_nothing_else() -> None:
     is_over = threading.Event()
     with served() as (_, listener), a_client(listener) as client, client.session() as session:

@@ -138,6 +138,11 @@ def test_an_http_check_reads_the_status() -> None:
     assert "Connection refused" in against(None, "/healthz")
 
 
+class Ambiguous:
+    def __bool__(self) -> bool:
+        raise ValueError("use any()")
+
+
 def test_a_function_is_healthy_unless_it_says_otherwise() -> None:
     async def in_time() -> None:
         await trio.lowlevel.checkpoint()
@@ -148,7 +153,10 @@ def test_a_function_is_healthy_unless_it_says_otherwise() -> None:
     for check, found in (
         (lambda: None, ""),
         (lambda: True, ""),
-        (lambda: 0, ""),
+        (lambda: 3, ""),
+        (lambda: 0, "<lambda>: 0"),
+        (list, "list: []"),
+        (Ambiguous, "Ambiguous: ValueError: use any()"),
         (in_time, ""),
         (lambda: False, "<lambda>: False"),
         (broken, "broken: TimeoutError: too late"),

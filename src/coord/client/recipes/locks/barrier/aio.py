@@ -30,7 +30,7 @@ class Barrier:
         self._key = key_bytes(name)
 
     def __bool__(self) -> bool:
-        refuse_truth("call `wait`")
+        return refuse_truth("call `wait`")
 
     async def hold(self, value: bytes = b"", *, lease: int = 0) -> bool:
         """Put the barrier up. Returns False if it was up already.
@@ -62,7 +62,7 @@ class DoubleBarrier(AbstractAsyncContextManager["DoubleBarrier"]):
         self._scope = session.driver.loop.scope()
 
     def __bool__(self) -> bool:
-        refuse_truth("enter it with `async with` to wait for the other parties")
+        return refuse_truth("enter it with `async with` to wait for the other parties")
 
     async def __aenter__(self) -> DoubleBarrier:
         session = self._session

@@ -37,7 +37,7 @@ class BlockingBarrier:
         self._key = key_bytes(name)
 
     def __bool__(self) -> bool:
-        refuse_truth("call `wait`")
+        return refuse_truth("call `wait`")
 
     def hold(self, value: bytes = b"", *, lease: int = 0) -> bool:
         """Put the barrier up. Returns False if it was up already.
@@ -74,7 +74,7 @@ class BlockingDoubleBarrier(Bridged[DoubleBarrier], AbstractContextManager["Bloc
         self._party = party
 
     def __bool__(self) -> bool:
-        refuse_truth("enter it with `with` to wait for the other parties")
+        return refuse_truth("enter it with `with` to wait for the other parties")
 
     def _bridge(self) -> Entered[DoubleBarrier]:
         session = self._session

@@ -8,6 +8,7 @@ from functools import wraps
 from inspect import iscoroutinefunction
 from typing import Any, Concatenate, ParamSpec, TypeVar
 
+from coord.client.recipes.locks.lock.decorator import refuse_generator
 from coord.client.recipes.outages import PAUSE_S, raise_unless_transient
 from coord.client.txn import Key
 from coord.limits import SESSION_TTL_S_DEFAULT
@@ -40,10 +41,11 @@ def elected(
     `value` is what others see through `Client.observe`. `ttl` is that of the session.
 
     With the blocking client, decorate a plain function. A thread cannot be cancelled, so the function has to end when
-    `leadership.lost` is set.
+    `leadership.lost` is set. A generator raises `TypeError`, because its body would run after the leadership.
     """
 
     def decorate(function: Callable[..., Any]) -> Callable[..., Any]:
+        refuse_generator(function, "leadership")
         wrap = _wrap_async if iscoroutinefunction(function) else _wrap_blocking
         return wrap(function, name, value, ttl)
 

@@ -31,7 +31,7 @@ class BlockingLeaseHolder(LeaseState, Bridged[LeaseHolder]):
 
     def _bridge(self) -> Entered[LeaseHolder]:
         self._note_entry()
-        return Entered(self.driver, self._new_holder, lambda holder: requests.lease_revoke(holder.lease))
+        return Entered(self.driver, self._new_holder, lambda holder: requests.lease_revoke(holder.lease_deadline.lease))
 
     def _new_holder(self, portal: Portal) -> LeaseHolder:
         holder = pool_of(portal).new_session(self._requested_ttl_s)

@@ -12,13 +12,12 @@ import sys
 from collections.abc import Callable, Collection, Coroutine, Iterator, Mapping, Sequence, Set
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
-from functools import lru_cache, partial, wraps
+from functools import partial, wraps
 from string import Formatter
 from types import BuiltinFunctionType, FunctionType, MethodType
 from typing import Any, Final, Protocol, TypeVar, cast
 
 from coord.client.fence import Fence
-from coord.client.program.log import warn
 from coord.client.txn import Key
 
 Function = TypeVar("Function", bound=Callable[..., Any])
@@ -98,7 +97,7 @@ def decorate(function: Function, names: Sequence[Key], locks: Locks) -> Function
             bound.apply_defaults()
             values = options | bound.arguments
             _check_fields(fields, values)
-        return locks.named([_Formatter(text).vformat(text, (), values) for text in formats])
+        return locks.named([_Formatter().vformat(text, (), values) for text in formats])
 
     async def call_async(*arguments: Any, **options: Any) -> Any:
         async with lock_for(arguments, options) as lock:
@@ -134,10 +133,15 @@ def _require_function(function: object) -> None:
     # `__code__`.
     if not (isinstance(function, _FUNCTIONS) or hasattr(type(function), "__code__")):
         raise TypeError(f"a lock can only decorate a function, not {function!r:.60}: {_PLACE}")
+    refuse_generator(function, "lock")
+
+
+def refuse_generator(function: object, held: str) -> None:
+    """Raise `TypeError` if a decorator that takes `held`, such as "lock", is applied to a generator function."""
     inner = inspect.unwrap(cast("Any", function))
     if inspect.isgeneratorfunction(inner) or inspect.isasyncgenfunction(inner):
         raise TypeError(
-            f"{function!r:.80} is a generator, so its body would run after the lock is released: use a `with` or "
+            f"{function!r:.80} is a generator, so its body would run after the {held} is released: use a `with` or "
             "`async with` block inside it instead of the decorator"
         )
 
@@ -197,19 +201,16 @@ def _check_fields(fields: Sequence[tuple[str, str]], parameters: Collection[str]
 
 
 class _Formatter(Formatter):
-    def __init__(self, name: str) -> None:
-        self._name = name
-
     def get_field(self, field_name: str, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
         value, key = super().get_field(field_name, args, kwargs)
         if isinstance(value, bytes):
             return value.decode(errors="backslashreplace"), key
-        # Refuse values whose text differs between processes, such as sets and objects that print their address. Each
-        # process would silently lock a different name.
-        if isinstance(value, set | frozenset):
+        # Refuse values whose text differs between processes, such as dicts, sets and objects that print their address.
+        # Each process would silently lock a different name.
+        if _shows_dict_or_set(value, set()):
             raise TypeError(
-                f"{{{field_name}}} in the lock's name is a set, whose order differs between processes: pass a sorted "
-                "list instead"
+                f"{{{field_name}}} in the lock's name is or contains a dict or a set, whose order can differ between "
+                "processes: name single items of it, or pass a sorted list"
             )
         if not isinstance(value, str) and _ADDRESS.search(format(value)):
             kind = type(value).__name__
@@ -217,10 +218,6 @@ class _Formatter(Formatter):
                 f"{{{field_name}}} in the lock's name is of type {kind}, which has no stable string form: use an "
                 "attribute that identifies the object, such as its id"
             )
-        # The text of a dict, or of a nested set, depends on the order of its items, but this only warns. Refusing or
-        # sorting the value would stop this process from taking the same lock as processes that run earlier releases.
-        if _shows_dict_or_set(value, set()):
-            _warn_once(self._name, field_name)
         return value, key
 
 
@@ -237,15 +234,3 @@ def _shows_dict_or_set(value: object, seen: set[int]) -> bool:
         return False
     seen.add(id(value))
     return any(_shows_dict_or_set(part, seen) for part in parts)
-
-
-@lru_cache(maxsize=1024)
-def _warn_once(name: str, field: str) -> None:
-    """Warn that a field of a lock's name contains a dict or a set, once per process for each name and field.
-
-    Once per decorated function would be too often, because Django's `method_decorator` decorates again on every call.
-    """
-    warn(
-        f"{{{field}}} in the lock's name {name!r} contains a dict or a set, so equal values in a different order would "
-        "acquire a different lock: use individual items of it in the name, or sort it"
-    )

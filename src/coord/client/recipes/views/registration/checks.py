@@ -12,6 +12,7 @@ from urllib.parse import urlsplit
 
 from attrs import define, field, frozen
 
+from coord.client.recipes.workers.work.kinds import is_undone
 from coord.runtime.current import current_loop
 from coord.runtime.loop import Event
 from coord.transport.tcp import connect, write_all
@@ -76,7 +77,7 @@ class HttpCheck:
 
 
 Check: TypeAlias = TcpCheck | HttpCheck | Callable[[], object]
-"""A health check: a TCP connect, an HTTP GET, or a function, which passes unless it returns False or raises."""
+"""A health check: a TCP connect, an HTTP GET, or a function, which must return None or something true."""
 
 
 @frozen
@@ -115,7 +116,12 @@ def _failure_of(check: Check, result: object) -> str:
             return f"{_name_of(check)}: {type(result).__name__}: {result}"
         except Exception:
             return f"{_name_of(check)}: {type(result).__name__}"
-    return f"{_name_of(check)}: False" if result is False else ""
+    if is_undone(result) or inspect.isawaitable(result):
+        return (
+            f"{_name_of(check)}: it returned a {type(result).__name__}, which would never run: use a regular function, "
+            "or an async one with the async client"
+        )
+    return "" if result is None or result else f"{_name_of(check)}: {result!r:.60}"
 
 
 def parse_check(text: str) -> TcpCheck | HttpCheck:
@@ -189,8 +195,7 @@ class Health:
 
 
 CheckFunction: TypeAlias = Callable[[], object] | Callable[[], Awaitable[object]]
-"""A check that passes unless it returns False or raises. A plain function runs on the event loop, and must not block.
-"""
+"""A check that must return None or something true. A plain function runs on the event loop, and must not block."""
 
 
 async def run_check(check: Check, timeout: float) -> str:
@@ -265,10 +270,11 @@ async def _call(check: CheckFunction) -> str:
         result = check()
         if inspect.isawaitable(result):
             result = await result
+        # Testing the result can raise too, as it does for an array.
+        return _failure_of(check, result)
     except (Exception, SystemExit) as error:
         # An exception from the check function is just a failed check, and must not end the program.
         return _failure_of(check, error)
-    return _failure_of(check, result)
 
 
 async def watch_health(
