@@ -15,6 +15,7 @@ def _mutant(name: str, rule: str, *patches: tuple[str, str, str], seeds_max: int
 
 
 _WAITS: Final = "coord.node.locks.waits"
+_QUEUE: Final = "coord.node.locks.queue"
 _LOCK_STEPS: Final = "coord.client.recipes.locks.lock.steps"
 
 MUTANTS: Final = (
@@ -156,8 +157,18 @@ MUTANTS: Final = (
     _mutant(
         "give out one permit too many",
         "S25",
-        ("coord.node.locks.queue", ">= self.rivals.permits(", "> self.rivals.permits("),
+        (
+            _QUEUE,
+            "self._order[permits - 1] if len(self._order) >= permits",
+            "self._order[permits] if len(self._order) > permits",
+        ),
         setting="owners",
+    ),
+    _mutant(
+        "obey only a waiter's own permits",
+        "S25",
+        (_QUEUE, "return min(limits, default=math.inf)", "return math.inf"),
+        setting="semaphores",
     ),
     _mutant(
         "keep a waiter at a member that is not current",
@@ -359,13 +370,15 @@ def hunt(seed: int, setting: str) -> SeedResult:
     scenario = next((module.SCENARIOS[setting] for module in modules if setting in module.SCENARIOS), None)
     options: dict[str, Any] = {**exactly_once_scenarios.OPTIONS, **lock_scenarios.OPTIONS}
     # Below, any exception counts as the bug.
-    assert scenario or setting in (*PLANS, "owners"), f"there is no setting {setting!r}"
+    assert scenario or setting in (*PLANS, "owners", "semaphores"), f"there is no setting {setting!r}"
     try:
         if scenario:
             scenarios.play(scenario, seed, **options.get(setting, {}))
             return SeedResult(1, "")
-        if setting == "owners":
+        if setting in ("owners", "semaphores"):
             drawn = recipe_sim.Plan.of(seed)
+            if setting == "semaphores":
+                drawn.kinds = ("semaphore",)
             drawn.faults = OWNERS
             drawn.tracks = 3
             drawn.seconds = 20.0

@@ -9,6 +9,8 @@ from typing import Final, Protocol
 import trio
 from attrs import define, field
 
+PERMITS: Final = 2
+
 
 class Owned(Protocol):
     """A lock or a leadership."""
@@ -31,12 +33,12 @@ class Belief:
     kind: str
     run: str
     """The program, and which of its runs."""
+    permits: int = PERMITS
+    """The number that the program gave, if the name is a semaphore's."""
 
 
 LEFT_S: Final = 15.0
 """How long a key can remain if it could not be removed: the lease, and a change of leaders."""
-SHARED = {"read": 1_000_000, "semaphore": 2}
-"""How many may own at the same time, for kinds that can be shared."""
 
 
 @define(eq=False)
@@ -86,7 +88,8 @@ class Observer:
         living = set(self.running.values())
         self.beliefs = [one for one in self.beliefs if one.run in living and not one.owned.is_lost]
         others = [one for one in self.beliefs if one.name == belief.name]
-        capacity = SHARED.get(belief.kind, 0)
+        # How many may own at the same time, for kinds that can be shared.
+        capacity = {"read": 1_000_000, "semaphore": min(one.permits for one in (belief, *others))}.get(belief.kind, 0)
         if len([one for one in others if one.kind == belief.kind]) >= max(capacity, 1) or any(
             one.kind != belief.kind for one in others
         ):

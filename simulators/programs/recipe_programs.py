@@ -17,9 +17,10 @@ from coord.client.client import Client
 from coord.client.recipes.locks.election.aio import Leadership
 from coord.client.recipes.session.aio import Session
 from coord.errors import CoordError, LockTimeout, LockUnreachable, OutcomeUnknown, OwnershipLost, SessionLost
-from coord.testing.cluster import Cluster
+from coord.protocol.features import LEASE_HOLDERS
+from coord.testing.cluster import Cluster, State
 from coord.types import LeaseId
-from simulators.programs.beliefs import Belief, Observer
+from simulators.programs.beliefs import PERMITS, Belief, Observer
 
 TTL_S: Final = 5
 EFFECT: Final = "effect/"
@@ -96,8 +97,9 @@ class ProgramRun:
         in_background = self.randomness.random() < 0.4
         with trio.move_on_after(limit_s):
             try:
-                async with lock_context(session, kind, name, wait, self.run, in_background) as owned:
-                    self.observer.enter(Belief(owned, name, kind, self.run))
+                permits = self._permits()
+                async with lock_context(session, kind, name, wait, self.run, in_background, permits) as owned:
+                    self.observer.enter(Belief(owned, name, kind, self.run, permits))
                     await self._work(client, owned, name, kind)
             except (LockTimeout, LockUnreachable):
                 self.observer.happened["waits that timed out"] += 1
@@ -107,6 +109,14 @@ class ProgramRun:
             except SessionLost:
                 pass
         await trio.sleep(self.randomness.choice((0.0, 0.1, 0.6)))
+
+    def _permits(self) -> int:
+        """Return the program's number of permits. Programs disagree, once all members record those numbers."""
+        cluster = self.cluster
+        is_recorded = cluster.in_state(State.UP) == cluster.names and all(
+            LEASE_HOLDERS.is_on(cluster.node(name).machine.version) for name in cluster.names
+        )
+        return PERMITS + 2 * (is_recorded and self.name != "p0")
 
     async def _serve_requests(self, client: Client) -> None:
         """Take locks by the client itself, beside another such task. No loss of a session may come out of that."""
@@ -252,6 +262,7 @@ def lock_context(
     wait: float | None,
     value: str,
     in_background: bool = False,
+    permits: int = PERMITS,
     **more: int,
 ) -> AbstractAsyncContextManager[Any]:
     """Return what a program enters to own `name`."""
@@ -261,7 +272,7 @@ def lock_context(
         "lock": lambda: session.lock(name, **options),
         "read": lambda: session.read_lock(name, **options),
         "write": lambda: session.write_lock(name, **options),
-        "semaphore": lambda: session.semaphore(name, 2, **options),
+        "semaphore": lambda: session.semaphore(name, permits, **options),
         "lead": lambda: cast("Session", session).lead(name, value=text, wait=wait),
     }
     return kinds[kind]()

@@ -466,7 +466,8 @@ def test_a_command_does_not_silently_replace_a_forgotten_argument(node: NodeProc
         ([("write_lock",)], []),
         ([("read_lock",), ("read_lock",)], ["--shared"]),
         ([("semaphore", 2)], ["--permits=2", "--permits=3"]),
-        ([("semaphore", 2), ("semaphore", 2)], ["--permits=3"]),
+        ([("semaphore", 2), ("semaphore", 2)], []),
+        ([("semaphore", 3), ("semaphore", 3)], ["--permits=3"]),
     ],
 )
 def test_readers_and_permits_are_those_of_python(

@@ -114,7 +114,8 @@ class ClientLocks(Generic[Context]):
     ) -> Context:
         """Hold one of the `permits` of the semaphore `name`. In all other respects it works like `lock`.
 
-        All users of the semaphore must pass the same number of `permits`.
+        If its users pass different `permits`, each obeys the lowest number among itself, the holders and the waiters
+        ahead of it.
         """
         return self._lock(
             [lock_steps.semaphore_of(pool_state.NO_LEASE, name, permits, value)],

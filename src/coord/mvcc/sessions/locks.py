@@ -65,6 +65,8 @@ class LockQueue:
     permits: int
     contenders: list[Contender]
     held: int
+    noted_permits: dict[bytes, int]
+    """The permits that are recorded for each contender's key, or 0."""
 
 
 def prefixes_of(lock: LockId) -> dict[str, bytes]:
@@ -147,13 +149,14 @@ class Locks:
         contenders.sort()
         if lock[1]:
             readers = next((place for place, one in enumerate(contenders) if one.mode == "write"), len(contenders))
-            return LockQueue(lock[0], "read_write", 1, contenders, min(readers or 1, len(contenders)))
-        # The clients of a semaphore may disagree about its number of permits, and each waits according to the number
-        # that it asked for. A client that recorded no number is assumed to use the highest number of the others.
+            return LockQueue(lock[0], "read_write", 1, contenders, min(readers or 1, len(contenders)), own)
+        # The clients of a semaphore may disagree about its number of permits. Here each key is judged by its own
+        # number, or by the highest of the others if it has none. S15: a compaction stores this result, so the rule must
+        # not change. `node/locks/permits.py` narrows it to the holders that a node really admits.
         permits = max(own.values(), default=0) or 1
         held = next((place for place, one in enumerate(contenders) if place >= (own[one.key] or permits)), len(own))
         kind = "semaphore" if permits > 1 else "election" if is_election else "lock"
-        return LockQueue(lock[0], kind, permits, contenders, held)
+        return LockQueue(lock[0], kind, permits, contenders, held, own)
 
     def noted_permits(self, key: bytes) -> int:
         """Return the number of permits recorded for the lock key `key`, or 0 if none is recorded."""

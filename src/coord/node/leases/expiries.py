@@ -31,6 +31,7 @@ from coord.mvcc.slicing import SliceBudget, run, slice_keys
 from coord.node.core.line_rates import LineRates
 from coord.node.core.ports import Log
 from coord.node.leases.losses import Losses
+from coord.node.locks.permits import as_granted
 from coord.observe.event_spec import WITHOUT_LOCKS
 from coord.protocol.locks import contender_key, prefix_of
 from coord.types import Holder, program_of
@@ -75,7 +76,7 @@ class _Roles:
         if lock not in self._known:
             if self._contenders_left <= 0:
                 return None
-            queue = run(self.locks.queue(lock, SliceBudget(), EXPIRY_CONTENDERS_EXAMINED // 10))
+            queue = as_granted(run(self.locks.queue(lock, SliceBudget(), EXPIRY_CONTENDERS_EXAMINED // 10)))
             self._contenders_left -= len(queue.contenders)
             waiting = {one.lease: False for one in queue.contenders[queue.held :]}
             roles: dict[int, bool | None] = {**waiting, **{one.lease: True for one in queue.contenders[: queue.held]}}

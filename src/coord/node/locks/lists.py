@@ -24,6 +24,7 @@ from coord.mvcc.sessions.locks import INSTANCES, Contender, LockQueue
 from coord.mvcc.slicing import SliceBudget, Steps, slice_keys
 from coord.node.core.request import Request
 from coord.node.leases.lessor import Lessor
+from coord.node.locks.permits import as_granted
 from coord.node.locks.waits import LockWaits
 from coord.node.peers.leader_proxy import LeaderProxy
 from coord.node.reads.reader import Reader
@@ -98,7 +99,7 @@ class LockLists:
                 yield
             if not lock[0].startswith(prefix):
                 continue
-            queue = yield from locks.queue(lock, budget)
+            queue = as_granted((yield from locks.queue(lock, budget)))
             # A contender's position in the queue reveals something about the others. So a user sees a lock only if it
             # may read the keys of all contenders.
             if not queue.contenders or not (yield from self._may_see(user, queue, budget)):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from bisect import bisect_left, bisect_right, insort
 from collections.abc import Iterator
 from itertools import islice
@@ -52,9 +53,13 @@ class Queue:
     _unread: Iterator[bytes]
     """The keys that may have been contenders when the queue was created, and that `scan` has not read yet."""
     waiters: dict[LockWaiter, None] = field(factory=dict)
-    _created: dict[bytes, int] = field(factory=dict)
+    _known: dict[bytes, tuple[int, int]] = field(factory=dict)
+    """The create revision of each contender, and the permits that are recorded for it, or 0."""
     _order: list[int] = field(factory=list)
-    """The create revisions of all contenders (the values of `_created`), sorted."""
+    """The create revisions of all contenders, sorted."""
+    _by_permits: dict[int, list[int]] = field(factory=dict)
+    """For each recorded number of permits, the sorted create revisions of the contenders that gave it. The records are
+    replicated, so they also cover holders, and keys that wait at other members."""
     _parked: dict[int, list[LockWaiter]] = field(factory=dict)
     """The blocked waiters, keyed by how many holders each allows the lock to have at once (its permits, more than 1 for
     a semaphore). Each list is sorted by the create revision of the waiters' keys."""
@@ -76,15 +81,37 @@ class Queue:
 
     def update(self, key: bytes, locks: Locks) -> None:
         """Update the queue from the current state of one key, which may have been created or deleted."""
-        if old := self._created.pop(key, 0):
+        old, permits = self._known.pop(key, (0, 0))
+        if old:
             del self._order[bisect_left(self._order, old)]
+        if permits:
+            alike = self._by_permits[permits]
+            del alike[bisect_left(alike, old)]
+            if not alike:
+                del self._by_permits[permits]
         if created := self.rivals.create_revision(locks, key):
-            self._created[key] = created
+            permits = locks.noted_permits(key)
+            self._known[key] = created, permits
             insort(self._order, created)
+            if permits:
+                insort(self._by_permits.setdefault(permits, []), created)
 
     def is_behind(self, wait: LockWait) -> bool:
         """Return True if the waiting key is blocked, because older contenders take up all the lock's permits."""
-        return bisect_left(self._order, wait.create_revision) >= self.rivals.permits(wait.permits)
+        return wait.create_revision > min(self._last_within(self.rivals.permits(wait.permits)), self._last_allowed())
+
+    def _last_within(self, permits: int) -> float:
+        """Return the highest create revision that has fewer than `permits` contenders ahead of it."""
+        return self._order[permits - 1] if len(self._order) >= permits else math.inf
+
+    def _last_allowed(self) -> float:
+        """Return the highest create revision that the permits of all contenders ahead of it let in (S25).
+
+        A number binds every key behind the oldest one that gave it. So this costs one step for each different number,
+        however long the queue is.
+        """
+        limits = (max(alike[0], self._last_within(permits)) for permits, alike in self._by_permits.items())
+        return min(limits, default=math.inf)
 
     def park(self, waiter: LockWaiter) -> None:
         """Store a blocked waiter, so that `ready` returns it once enough older contenders have gone."""
@@ -103,7 +130,7 @@ class Queue:
     def ready(self) -> list[LockWaiter]:
         """Return the parked waiters that are no longer blocked by older contenders."""
         ready: list[LockWaiter] = []
+        last_allowed = self._last_allowed()
         for permits, parked in self._parked.items():
-            is_full = len(self._order) >= permits
-            ready += parked[: bisect_right(parked, self._order[permits - 1], key=_CREATED)] if is_full else parked
+            ready += parked[: bisect_right(parked, min(self._last_within(permits), last_allowed), key=_CREATED)]
         return ready

@@ -14,11 +14,13 @@ from attrs import define, field
 
 from coord.limits import EXPIRY_CONTENDERS_EXAMINED, LARGE_DELETE_KEYS
 from coord.mvcc.apply_result import Note
-from coord.mvcc.index.key_index import CREATE
+from coord.mvcc.index.key_index import CREATE, LEASE
 from coord.mvcc.machine import StateMachine
+from coord.mvcc.sessions.leases import LockNote
 from coord.mvcc.sessions.lock_rules import is_user_agent
 from coord.mvcc.sessions.owners import Deletion, OwnedName, Victim
 from coord.node.leases.losses import Losses
+from coord.node.locks.permits import allowed_by
 from coord.protocol.locks import prefix_of
 from coord.protocol.ops import Op
 from coord.protocol.requests import SHAPES
@@ -46,8 +48,8 @@ class DeletionLines:
     machine: StateMachine
     deletion: Deletion
     _contenders_left: int = EXPIRY_CONTENDERS_EXAMINED
-    _deleted: dict[bytes, list[int]] = field(factory=dict)
-    """The create revisions of the lock contenders that this write deleted, by the lock's prefix."""
+    _deleted: dict[bytes, list[LockNote]] = field(factory=dict)
+    """The notes of the lock contenders that this write deleted, by the lock's prefix."""
 
     def lines(self, writer: WritingClient) -> Iterator[Note]:
         """Yield the log events for this deletion. The caller adds the fields that identify `writer`."""
@@ -138,20 +140,23 @@ class DeletionLines:
         """
         if not self._deleted:
             for key, one in chain.from_iterable(victim.owned.items() for victim in self.deletion.victims):
-                self._deleted.setdefault(prefix_of(key), []).append(one.note.fence)
+                self._deleted.setdefault(prefix_of(key), []).append(one.note)
         ahead = 0
-        for fence in chain.from_iterable(map(self._fences_below, owned.rivals)):
+        permits = max(owned.note.permits, 1)
+        for note in chain.from_iterable(map(self._notes_below, owned.rivals)):
             self._contenders_left -= 1
             if self._contenders_left < 0:
                 break
-            ahead += fence < owned.note.fence
-            if ahead >= max(owned.note.permits, 1):
+            if note.fence < owned.note.fence:
+                ahead += 1
+                permits = min(permits, allowed_by(owned.rivals[0], note.permits))
+            if ahead >= permits:
                 return False
         return True
 
-    def _fences_below(self, prefix: bytes) -> Iterator[int]:
+    def _notes_below(self, prefix: bytes) -> Iterator[LockNote]:
         locks = self.machine.locks
         yield from self._deleted.get(prefix, ())
         for key in locks.leases.named.get(prefix, ()):
             if (state := locks.index.state(key)) is not None:
-                yield state[CREATE]
+                yield locks.leases.note_of(state[LEASE], key, state[CREATE])

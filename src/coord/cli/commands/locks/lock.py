@@ -126,7 +126,7 @@ lock = Command(
         Flag("shared", "Take a read lock, which any number of readers can hold at once.", words_before_max=1),
         Flag(
             "permits",
-            "Take one of the N permits of a semaphore. All users of the name must give the same N.",
+            "Take one of the N permits of a semaphore. A lower N of a holder or an earlier waiter counts instead.",
             "",
             int_value,
             "N",

@@ -86,8 +86,8 @@ class SessionLocks(Generic[Context]):
     ) -> Context:
         """Hold one of the `permits` of the semaphore `name` while the block runs; otherwise as `lock`.
 
-        All users of the name must pass the same `permits`, because each client enforces the limit itself. Among
-        concurrent holders, a higher fence does not mean a newer write.
+        If its users pass different `permits`, each obeys the lowest number among itself, the holders and the waiters
+        ahead of it. Among concurrent holders, a higher fence does not mean a newer write.
         """
         return self._lock(
             semaphore_of(self.lease_deadline, name, permits, value), wait, release_in_background, reentrant
