@@ -41,7 +41,7 @@ def test_extra_arguments_are_refused(path: str) -> None:
     [
         "watch a b c",
         "watch -i a",
-        "user add ann:one --no-password",
+        "user add ann --no-password --new-user-password=two",
         "user add ann:one --new-user-password=two",
         "recover --show one --data-dir=two",
     ],
