@@ -27,7 +27,7 @@ def clean_password(text: str) -> str:
 
 def read_password() -> str | None:
     """Return the next line of standard input as a password, or None at its end."""
-    line = read_line()
+    line = read_line(reads_ahead=False)
     return clean_password(line.decode("utf-8", "surrogateescape")) if line else None
 
 

@@ -34,12 +34,14 @@ def read_value() -> bytes:
     return value
 
 
-def read_line(bytes_max: int = LINE_BYTES_MAX) -> bytes:
+def read_line(bytes_max: int = LINE_BYTES_MAX, *, reads_ahead: bool = True) -> bytes:
     """Return the next line of standard input, including its newline if it has one.
 
+    Without `reads_ahead`, it is read byte by byte, so that the rest of the input is left for a command that coord runs.
     Raises `CommandError` if the line is too long, or is encoded in UTF-16.
     """
-    line = sys.stdin.buffer.readline(bytes_max + 1)
+    source = sys.stdin.buffer
+    line = (source.raw if isinstance(source, io.BufferedReader) and not reads_ahead else source).readline(bytes_max + 1)
     if len(line) > bytes_max:
         raise _too_long("a line of standard input", bytes_max)
     return _as_utf_8(line)
