@@ -24,6 +24,7 @@ Commands, flags, output and exit statuses are those of `etcdctl`, with additions
 
 - A command may be shortened to any unambiguous prefix: `coord ver`.
 - Flags may appear anywhere on the line, as `--flag value` or `--flag=value`. After `--` nothing is a flag.
+  `lock`, `once` and `queue work` take no flag after the first word of the command that they run.
 - A duration is `500ms`, `1m30s` or `1d`.
 """
 

@@ -399,7 +399,12 @@ LOCK = rows(
     "lock run -- echo hello",
     "lock run echo hello world",
     "lock run -- sh -c 'env | grep ETCD_LOCK_ | sort'",
-    Row("lock run -- cat", stdin="nobody reads this\n"),
+    Row(
+        "lock run -- cat",
+        stdin="piped\n",
+        differs="the command gets the input, because a pipeline would otherwise lose its data without an error",
+        instead=Difference(0, "piped\n"),
+    ),
     "lock run -- true",
     Row("lock a --ttl=60", until=2),
     Row("lock b --ttl=60 -w json", until=1),

@@ -24,7 +24,7 @@ START = "subprocess.CalledProcessError: Command 'sh' returned non-zero exit stat
     ids=["none", "colours", "long", "cut within a letter"],
 )
 def test_the_record_has_as_much_of_the_error_output_as_fits(output, recorded, monkeypatch):
-    monkeypatch.setattr("coord.cli.item_command._note_exit", lambda *_: None)  # only a supervisor sets a time limit
+    monkeypatch.setattr("coord.cli.item_command._note_failure", lambda *_: None)  # only a supervisor sets a time limit
     with (
         served() as (_, listener),
         a_client(listener, timeout=60, clock=boot_time) as client,

@@ -366,10 +366,48 @@ def test_a_signal_that_another_thread_takes_has_its_effect(node: NodeProcess, ho
         os.close(theirs)
 
 
-def test_the_command_gets_open_files_and_on_request_the_input(node: NodeProcess) -> None:
-    script = 'echo a | "$0" -m coord lock files --stdin -- cat - <(echo b)'
+@pytest.mark.parametrize(
+    ("flag", "output"), [("", b"a\nb\nc\n"), ("--stdin=false", b"c\n"), ("--user=reads-a-password", b"b\nc\n")]
+)
+def test_the_command_gets_open_files_and_the_input(node: NodeProcess, flag: str, output: bytes) -> None:
+    script = f'printf "a\\nb\\n" | "$0" -m coord lock files {flag} -- cat - <(echo c)'
     environ = clean_environ(COORD_ENDPOINTS=node.endpoint)
-    assert subprocess.check_output(["bash", "-c", script, sys.executable], env=environ) == b"a\nb\n"
+    assert (
+        subprocess.check_output(["bash", "-c", script, sys.executable], env=environ, start_new_session=True) == output
+    )
+
+
+@pytest.mark.parametrize(("how", "status"), [("ends", 0), ("lost", 1), ("interrupted", 130)])
+def test_a_leftover_keeps_the_lock_and_is_named(
+    node: NodeProcess, client: BlockingClient, how: str, status: int
+) -> None:
+    # Unlike a shell, Python starts its background process without ignoring Ctrl-C.
+    script = "import subprocess; print(subprocess.Popen(['sleep', '600']).pid)"
+    ours, theirs = pty.openpty()
+    try:
+        with Running(node, "leftover", "--ttl=60", "--", sys.executable, "-c", script, terminal=theirs) as running:
+            leftover = running.begun()
+            assert running.process.stderr.readline().endswith(f"still waiting for sleep[{leftover}]\n")
+            (key,) = contenders(client, "leftover")
+            if how == "ends":
+                os.kill(leftover, signal.SIGTERM)
+            elif how == "lost":
+                client.delete(key)
+            else:
+                os.write(ours, b"\x03")
+            assert running.ended()[0] == status
+            assert not is_there(leftover)
+    finally:
+        os.close(ours)
+        os.close(theirs)
+
+
+def test_leftovers_are_ended_under_elect_and_register(node: NodeProcess) -> None:
+    words = "abandoned", "h:1", "--ttl=60", *command("sleep 600 &")
+    with Running(node, *words, verb="elect") as leader, Running(node, "api2", *words[1:], verb="register") as instance:
+        for status, said in (leader.ended(), instance.ended()):
+            assert status == 0
+            assert "coord has terminated these processes: sleep[" in said
 
 
 def test_only_a_taken_lock_gives_the_conflict_status(node: NodeProcess, client: BlockingClient) -> None:
@@ -438,11 +476,11 @@ def test_without_drain_the_command_of_an_instance_gets_sigterm_at_once(
 
 def test_a_script_without_an_interpreter_line_logs_through_a_fifo(node: NodeProcess, tmp_path: Path) -> None:
     script = tmp_path / "job"
-    script.write_text('mkfifo "$0.fifo"; (sleep 4; cat) <"$0.fifo" & echo "$1" >"$0.fifo"\n')
+    script.write_text('mkfifo "$0.fifo"; (sleep 0.2; cat) <"$0.fifo" & echo "$1" >"$0.fifo"\n')
     script.chmod(0o755)
     with Running(node, "fifo", "--ttl=60", "--", str(script), "a b") as running:
         assert running.line() == "a b"
-        assert running.ended() == (0, "")
+        assert running.ended()[0] == 0
 
 
 def test_a_command_does_not_silently_replace_a_forgotten_argument(node: NodeProcess, tmp_path: Path) -> None:

@@ -132,9 +132,6 @@ class Flag:
 
     `read` converts the flag's text to its value, and raises `ValueError` if it cannot. `metavar` is the placeholder for
     the value in the help, and is empty for a flag that takes no value.
-
-    `words_before_max` is how many positional arguments may precede the flag. Any further ones are a command to run, and
-    a flag among them may be meant for that command, as in `coord lock a git clone --shared repo`.
     """
 
     name: str
@@ -143,7 +140,6 @@ class Flag:
     read: Callable[[str], Any] = bool_value
     metavar: str = ""
     short: str = ""
-    words_before_max: int | None = None
 
     @property
     def is_bool(self) -> bool:
@@ -223,13 +219,18 @@ class Parsed:
         return self.given[name] if name in self.given else self.defaults[name]
 
 
-def parse(line: Sequence[str], flags: Iterable[Flag], *, stop_at_word: bool = False) -> Parsed:
+def parse(
+    line: Sequence[str], flags: Iterable[Flag], *, stop_at_word: bool = False, has_command: bool = False
+) -> Parsed:
     """Parse `line` into flags and positional arguments. Flags that are not given get their defaults.
 
     With `stop_at_word`, parsing stops at the first positional argument, which is returned in `rest` with everything
     after it. Raises `CommandError` for an unknown flag, or for a value that is missing or invalid.
+
+    With `has_command`, the second positional argument begins a command to run. A flag or `--` after that word is then
+    refused, unless `--` came before it, because the user may have meant it for coord or for that command.
     """
-    return _Parser(tuple(flags)).parse(list(line), stop_at_word)
+    return _Parser(tuple(flags)).parse(list(line), stop_at_word, has_command)
 
 
 def repeated(flag: Flag) -> str:
@@ -261,6 +262,22 @@ def _without_value(word: str) -> str:
     return re.sub(r"(?s)^(--[a-z-]*password(?!-)|-+[a-z-]+[=: ]|-p(?=.*[^a-z-])).+", rf"\1{HIDDEN}", word)
 
 
+def _inside_command(word: str) -> CommandError:
+    """Return the error for a flag or `--` that stands among the words of a command to run."""
+    if word == "--":
+        return bad_arguments(
+            "'--' comes after the first word of the command to run",
+            "give one name and coord's flags, and put '--' before that command",
+        )
+    # Show only the flag's name, because its value may be a password.
+    name = _without_value(word.partition("=")[0]) if word.startswith("--") else word[:2]
+    return CommandError(
+        f"the flag {name} comes after the first word of the command to run",
+        hint=f"if {name} is meant for the command to run, put '--' before that command; if it is meant for coord, "
+        f"move {name} before that command",
+    )
+
+
 class _Parser:
     def __init__(self, flags: tuple[Flag, ...]) -> None:
         self._long = {flag.name: flag for flag in (*flags, HELP)}
@@ -269,18 +286,20 @@ class _Parser:
         self._left: list[str] = []
         self._ignored: dict[str, None] = {}
 
-    def parse(self, line: list[str], stop_at_word: bool) -> Parsed:
+    def parse(self, line: list[str], stop_at_word: bool, has_command: bool) -> Parsed:
         self._left = line[::-1]
         words: list[str] = []
         after_dashes = None
         while self._left:
             word = self._left.pop()
+            if has_command and len(words) > 1 and word.startswith("-") and word != "-":
+                raise _inside_command(word)
             if word == "--":
                 after_dashes = len(self._left)
                 words += reversed(self._left)
                 self._left.clear()
             elif word.startswith("--"):
-                self._parse_long(word, len(words))
+                self._parse_long(word)
             elif word.startswith("-") and word != "-":
                 self._parse_short(word)
             elif stop_at_word:
@@ -293,19 +312,13 @@ class _Parser:
             tuple(words), self._given, defaults, after_dashes, tuple(reversed(self._left)), tuple(self._ignored)
         )
 
-    def _parse_long(self, word: str, words_before: int) -> None:
+    def _parse_long(self, word: str) -> None:
         name, equals, value = word[2:].partition("=")
         if not name or name.startswith("-"):
             raise CommandError(f"bad flag syntax: {word}")
         flag = self._long.get(name)
         if flag is None:
             raise CommandError(f"unknown flag: {_without_value(f'--{name}')}", hint=_ABSENT.get(name, ""))
-        if flag.words_before_max is not None and words_before > flag.words_before_max:
-            raise CommandError(
-                f"unknown flag: --{name}",
-                hint=f"if --{name} is meant for the command to run, put '--' before that command; if it is meant for "
-                f"coord, move --{name} before that command",
-            )
         if equals:
             self._set(flag, value)
         elif flag.is_bool:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import signal
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack
 from shutil import which
@@ -17,6 +18,17 @@ from coord.errors import LockLost
 from coord.tools.errors import CommandError
 from coord.tools.guardian.launcher import CommandExit, GuardedCommand, check_executable
 from coord.tools.quoting import quote
+
+
+class Stopped(CommandError):
+    """The work failed because a signal interrupted it, although the command exited with 0.
+
+    Many programs exit with 0 when they are told to stop, although their work is only half done.
+    """
+
+    def __init__(self, receiver: str, number: int) -> None:
+        self.signal_name = signal.Signals(number).name
+        super().__init__(f"{receiver} received {self.signal_name}, so this run counts as failed", status=128 + number)
 
 
 def split_command(line: Parsed, count: int) -> tuple[Sequence[str], Sequence[str]]:
@@ -49,29 +61,36 @@ def run_guarded(
     session: BlockingSession,
     lock: BlockingOwnership | None,
     *,
+    awaits_leftovers: bool,
     has_stdin: bool = True,
     signals: ExitStack | None = None,
     before_sigterm: Callable[[], float] | None = None,
-    on_exit: Callable[[int], object] = lambda _: None,
+    on_failure: Callable[[], object] = lambda: None,
 ) -> CommandExit:
     """Run a command until it ends or `lock` is lost. Raises `CommandError` with its status, unless it exits with 0.
 
     Signals are forwarded to the command. The handlers that do so are normally removed when it ends. If the caller
     passes an `ExitStack` as `signals`, they stay until that is closed, so a late signal cannot interrupt its cleanup.
 
-    `on_exit` is called with the exit code as soon as the command itself exits, unless the lock was lost first.
-    Processes that the command started may still be running then.
+    With `awaits_leftovers`, processes that outlive a command that exits with 0 are part of its work. The call waits for
+    them, and raises `Stopped` if a signal cuts them short. Otherwise they are terminated after a moment.
+
+    `on_failure` is called as soon as the command itself has failed, unless the lock was lost first. Processes that the
+    command started may still be running then.
     """
     environ = dict(os.environ) if lock is None else environ_under(lock)
-    guarded = GuardedCommand(command, environ, lock, session.lease_deadline, None if has_stdin else DEVNULL)
+    stdin = None if has_stdin else DEVNULL
+    guarded = GuardedCommand(command, environ, lock, session.lease_deadline, stdin, awaits_leftovers=awaits_leftovers)
     with ExitStack() as own:
         (signals or own).enter_context(guarded.forwarding_signals(before_sigterm))
         with guarded:
-            ended = guarded.wait(on_exit)
+            ended = guarded.wait(on_failure)
     if ended.was_terminated and lock is not None:
         with cluster_errors(ended.status or 1):
             lock.check()
             raise LockLost(f"{lock.name} was lost")
     if ended.status:
         raise CommandError("", status=ended.status)
+    if awaits_leftovers and ended.is_cut_short:
+        raise Stopped("processes that the command left behind", ended.stop_signal)
     return ended

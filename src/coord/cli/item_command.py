@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+import signal
 import tempfile
 import threading
 from collections.abc import Callable, Sequence
@@ -11,6 +12,7 @@ from subprocess import CalledProcessError
 from typing import IO, Final, Self, cast
 
 from coord.cli.guarded_command import environ_under
+from coord.client.program.log import LOG
 from coord.client.recipes.workers.queue.aio import Item
 from coord.client.recipes.workers.queue.sync import BlockingItem
 from coord.helpers.linux_calls import memory_file
@@ -64,7 +66,16 @@ class ItemCommand:
         if ended.was_terminated and not _held(item)._has_finished:
             item.check()
             raise ChildProcessError("the command was terminated, because the worker's lease was not renewed in time")
-        if ended.exit_code:
+        if ended.stop_signal:
+            # Whatever the exit status, the signal may have interrupted the work, which is not the item's fault.
+            LOG.warning(
+                "the work on %s was interrupted by %s, so the item is returned to the queue and this does not count as "
+                "an attempt",
+                item.name,
+                signal.Signals(ended.stop_signal).name,
+            )
+            item.hand_back()
+        elif ended.exit_code:
             raise CalledProcessError(ended.exit_code, self._command[0])
 
     def _run(self, item: BlockingItem) -> CommandExit:
@@ -76,24 +87,24 @@ class ItemCommand:
             stdin.seek(0)
             item._consumer.error_output = tail.text
             deadline = item._contender.lease_deadline
-            with BackgroundCommand(self._command, environ, item, deadline, stdin, tail.file.fileno()) as guarded:
-                return guarded.wait(lambda exit_code: _note_exit(item, exit_code))
+            with BackgroundCommand(
+                self._command, environ, item, deadline, stdin, tail.file.fileno(), awaits_leftovers=True
+            ) as guarded:
+                return guarded.wait(lambda: _note_failure(item))
 
 
 def _held(item: BlockingItem) -> Item:
     return cast("Item", item._inner)
 
 
-def _note_exit(item: BlockingItem, exit_code: int) -> None:
-    """Record the item's result as soon as the command's main process exits.
+def _note_failure(item: BlockingItem) -> None:
+    """Stop the item's time limit as soon as its command has failed.
 
-    Processes that the command left behind may take a while to end. If the time limit expires or the worker stops during
-    that time, the finished item must not be run again.
+    Processes that the command left behind may take a while to end. If the limit expired during that time, it would
+    replace the command's own failure in the item's record.
     """
     if not _held(item).is_lost:
         _held(item)._mark_finished()
-        if exit_code == 0:
-            item._consumer.note_outcome(None)
 
 
 class _ErrorTail:

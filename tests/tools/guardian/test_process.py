@@ -27,11 +27,16 @@ class RunningGuardian:
     """A guardian with its command; a context manager that leaves no process behind."""
 
     def __init__(
-        self, *command: str, deadline_s: float = 60.0, grace_s: float = 0.3, under: Sequence[str] = ()
+        self,
+        *command: str,
+        deadline_s: float = 60.0,
+        grace_s: float = 0.3,
+        under: Sequence[str] = (),
+        awaits: bool = True,
     ) -> None:
         control, self.control = os.pipe()
         self.report, report = os.pipe()
-        arguments = [control, report, -1, boot_time() + deadline_s, grace_s]
+        arguments = [control, report, -1, boot_time() + deadline_s, grace_s, int(awaits)]
         words = [*under, sys.executable, "-I", "-S", guardian.__file__, *map(str, arguments), *command]
         self.process = subprocess.Popen(
             words, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, pass_fds=(control, report), start_new_session=True
@@ -74,13 +79,13 @@ class RunningGuardian:
             self.received += data
         line, _, self.received = self.received.partition(b"\n")
         first_word, *numbers = line.decode().split()
-        if first_word == "exited" != word:
+        if first_word != word and first_word in ("exited", "waiting", "signalled"):
             return self.line(word)
         assert first_word == word
         return [int(number) for number in numbers]
 
     def ended(self) -> tuple[int, bool]:
-        code, was_terminated = self.line("ended")
+        code, was_terminated, _ = self.line("ended")
         assert self.process.wait(WAIT_S) == 0
         return code, bool(was_terminated)
 
@@ -167,7 +172,7 @@ def test_a_stopped_command_is_terminated_too() -> None:
 @pytest.mark.slow
 def test_the_whole_group_is_gone_before_the_end_is_reported() -> None:
     with RunningGuardian("sh", "-c", f'sh -c "{STUBBORN}" & exit 5', grace_s=0.2) as running:
-        assert running.ended() == (5, False)
+        assert running.line("ended") == [5, 0, 0]
         assert not is_there(running.group)
 
 
@@ -242,7 +247,7 @@ def test_a_lost_lock_ends_descendants_in_any_group_and_names_them(script: str, c
 @pytest.mark.slow
 def test_a_filter_finishes_after_the_other_leftovers_are_terminated(capfd) -> None:
     with RunningGuardian(
-        "bash", "-c", "exec > >(sort | (read x; sleep 0.3; echo $x)); sleep 600 & echo all"
+        "bash", "-c", "exec > >(sort | (read x; sleep 0.3; echo $x)); sleep 600 & echo all", awaits=False
     ) as running:
         running.said("all")
         assert running.ended() == (0, False)
@@ -255,3 +260,23 @@ def test_a_command_that_ends_by_itself_may_leave_a_daemon(capfd) -> None:
         assert running.ended() == (0, False)
         assert guardian.kill(pid, signal.SIGKILL)
     assert "these processes are still running" in capfd.readouterr().err
+
+
+def test_a_lock_that_is_lost_during_the_wait_ends_the_leftovers() -> None:
+    with RunningGuardian("sh", "-c", "sleep 600 &") as running:
+        running.line("waiting")
+        running.send("lost")
+        assert running.ended() == (0, True)
+        assert not is_there(running.group)
+
+
+@pytest.mark.slow
+def test_after_a_long_wait_an_ignored_interrupt_ends_the_leftovers_with_the_usual_warning_time(capfd) -> None:
+    with RunningGuardian("sh", "-c", f'sh -c "{POLITE}" &', grace_s=0.5) as running:
+        running.said("ready")
+        time.sleep(4)
+        assert is_there(running.group)
+        assert "coord is still waiting for sh[" in capfd.readouterr().err
+        running.send("signal 2")
+        running.said("ended")
+        assert running.line("ended") == [0, 0, signal.SIGTERM]

@@ -34,8 +34,7 @@ _POLLS_PER_TTL: Final = 12
 _POLL_S: Final = 0.05
 _SI_KERNEL: Final = 0x80
 _TYPED: Final = (signal.SIGINT, signal.SIGQUIT)
-_ENDING: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT)
-_FORWARDED: Final = (*_ENDING, signal.SIGUSR1, signal.SIGUSR2)
+_FORWARDED: Final = (*process.STOP_SIGNALS, signal.SIGUSR1, signal.SIGUSR2)
 
 
 @frozen
@@ -49,8 +48,11 @@ class CommandExit:
     exit_code: int
     was_terminated: bool
     stop_signal: int = 0
-    """The last terminating signal that was forwarded to the command, or 0. A signal that arrived after the command had
-    exited, and so only reached processes it left behind, does not count."""
+    """The last stop signal that was forwarded to the command's processes, or that was sent to the whole service, or 0.
+    Many programs exit with 0 at such a signal, although their work is only half done."""
+    is_cut_short: bool = False
+    """True if processes that the command left behind did not get to end by themselves. `stop_signal` is then the signal
+    that ended them."""
 
     @property
     def status(self) -> int:
@@ -89,7 +91,7 @@ class GuardedCommand:
     the command if this process ends.
 
     `stdin` is as for `subprocess.Popen`. The last bytes of the command's stderr are written to the file descriptor
-    `tail`.
+    `tail`. With `awaits_leftovers`, processes that outlive a command that exits with 0 may take as long as they need.
     """
 
     def __init__(
@@ -100,8 +102,11 @@ class GuardedCommand:
         lease_deadline: LeaseDeadline,
         stdin: IO[bytes] | int | None,
         tail: int = -1,
+        *,
+        awaits_leftovers: bool,
     ) -> None:
         self._tail = tail
+        self._awaits_leftovers = awaits_leftovers
         self._command = command
         self._environ = environ
         self._stdin = stdin
@@ -112,7 +117,8 @@ class GuardedCommand:
         self._group = 0
         self._others: set[int] | None = None
         self._stop_signal = 0
-        self._has_exited = False
+        self._is_waiting = False
+        self._is_cut_short = False
         self._ended: CommandExit | None = None
         self._is_over = False
         self._send_lock = threading.RLock()  # reentrant: a signal handler may send during another send
@@ -120,7 +126,7 @@ class GuardedCommand:
     def __enter__(self) -> Self:
         self._report, report = os.pipe()
         grace_s = margin_s(self._lease_deadline.ttl_s) * _KILL_SHARE
-        arguments = [self._guardians_end, report, self._tail, self._sent_deadline, grace_s]
+        arguments = [self._guardians_end, report, self._tail, self._sent_deadline, grace_s, int(self._awaits_leftovers)]
         words = [sys.executable, "-I", "-S", process.__file__, *map(str, arguments), *self._command]
         self._guardian = self._start(words, (self._guardians_end, report))
         os.close(self._guardians_end)
@@ -142,28 +148,33 @@ class GuardedCommand:
             os.close(self._control)
             os.close(self._report)
 
-    def wait(self, on_exit: Callable[[int], object] = lambda _: None) -> CommandExit:
+    def wait(self, on_failure: Callable[[], object] = lambda: None) -> CommandExit:
         """Wait for the command, and any processes it leaves behind, to end. Raises `CommandError` if it could not run.
 
-        `on_exit` is called with the exit code as soon as the command itself exits, unless the lock was lost first.
+        `on_failure` is called as soon as the command itself has failed, unless the lock was lost first.
         """
         if self._ended is not None:
             return self._ended
         with os.fdopen(self._report, "rb", buffering=0, closefd=False) as report:
             for line in report:
-                word, *numbers = line.split()
+                word, *texts = line.split()
+                numbers = list(map(int, texts))
                 if word == b"failed":
-                    raise cannot_run(self._command, int(numbers[0]))
-                if word == b"began":
-                    self._group = int(numbers[0])
-                    self._forward_typed_signals()
-                elif word == b"exited":
-                    self._has_exited = True
-                    on_exit(int(numbers[0]))
-                    self._forward_typed_signals()
-                else:
-                    self._ended = CommandExit(int(numbers[0]), numbers[1] == b"1", self._stop_signal)
+                    raise cannot_run(self._command, numbers[0])
+                if word == b"ended":
+                    exit_code, is_lost, fatal_signal = numbers
+                    is_cut_short = self._is_cut_short or bool(fatal_signal)
+                    self._ended = CommandExit(exit_code, bool(is_lost), self._stop_signal or fatal_signal, is_cut_short)
                     return self._ended
+                if word == b"began":
+                    self._group = numbers[0]
+                elif word == b"signalled":
+                    self._note_stop(numbers[0])
+                elif word == b"waiting":
+                    self._is_waiting = True
+                elif word == b"exited" and numbers[0]:
+                    on_failure()
+                self._forward_typed_signals()
         # The report pipe closed without a final report, so the guardian was killed. The command must not keep running
         # unguarded.
         self._kill_orphans()
@@ -256,9 +267,13 @@ class GuardedCommand:
             signal.pthread_sigmask(signal.SIG_SETMASK, mask)
 
     def _forward(self, word: str, number: int) -> None:
-        if number in _ENDING and not self._has_exited:
-            self._stop_signal = number
+        if number in process.STOP_SIGNALS:
+            self._note_stop(number)
         self._send(f"{word} {number}")
+
+    def _note_stop(self, number: int) -> None:
+        self._stop_signal = number
+        self._is_cut_short |= self._is_waiting
 
     def _kill_orphans(self) -> None:
         self._guardian.wait()

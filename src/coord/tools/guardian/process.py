@@ -9,9 +9,14 @@ It is started as a script, by its path and without site-packages. It imports onl
 within milliseconds and stays small.
 
 It reads these lines from the control pipe: `until <deadline>`, `signal <number>`, `typed <number>` for a signal from
-the terminal, and `lost`. It writes these lines to the report pipe: `began <pid>` or `failed <errno>`, and finally
-`ended <exit code> <1 if lost>`. In between it writes `exited <exit code>` if the command exits before the lock is lost.
-Processes that the command left behind may still be running at that point.
+the terminal, and `lost`. It writes these lines to the report pipe:
+
+- `began <pid>`, or `failed <errno>` and nothing else.
+- `signalled <number>` if it gets a stop signal itself, as when all processes of a service are signalled.
+- `exited <exit code>` if the command exits before the lock is lost. Processes that it left behind may still run.
+- `waiting` if those processes may now take as long as they need.
+- `ended <exit code> <1 if lost> <number>`. The number is that of a signal with which the guardian has ended such a
+  process after an exit with 0. Otherwise it is 0.
 """
 
 # ruff: noqa: PTH115, PTH116, PTH123, PTH208, SIM105  # pathlib and contextlib take time to load
@@ -38,9 +43,9 @@ _QUIET_S = 1.0
 """Warn about waiting for the command's leftover processes only after this long. Most of them are pipeline filters,
 which exit almost at once."""
 _LINGER_S = 3.0
-"""How long processes left behind by the command may keep running before they are terminated."""
+"""How long the command's leftover processes may keep running before they are terminated, unless they are awaited."""
 _FILTER_S = 600.0
-"""How long leftover processes that read from a pipe (filters such as `gzip`) may keep running after the command exits.
+"""How long leftover processes that read from a pipe (filters such as `gzip`) may keep running, unless they are awaited.
 They normally exit by themselves once the pipe's writers are gone."""
 _UNKILLABLE_S = 5.0
 """Give up on a process that survives SIGKILL for this long. It belongs to another user, or is stuck in the kernel."""
@@ -51,7 +56,10 @@ _NAMED_MAX = 20
 _NEVER = float("inf")
 _PR_SET_CHILD_SUBREAPER = 36
 _ENDING_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGQUIT)
-_IGNORED_SIGNALS = (*_ENDING_SIGNALS, signal.SIGHUP, signal.SIGTSTP, signal.SIGTTOU, signal.SIGUSR1, signal.SIGUSR2)
+STOP_SIGNALS = (*_ENDING_SIGNALS, signal.SIGHUP)
+"""The signals after which an exit with 0 does not prove that the work is done. SIGHUP is not among `_ENDING_SIGNALS`,
+because it makes many programs reload their settings and go on."""
+_IGNORED_SIGNALS = (*STOP_SIGNALS, signal.SIGTSTP, signal.SIGTTOU, signal.SIGUSR1, signal.SIGUSR2)
 """The signals that must not end the guardian. It gets them from the terminal, or when all processes of a session or a
 service are signalled."""
 
@@ -212,6 +220,8 @@ class Job:
         self._is_stopped = False
         self._terminated: dict[str, None] = {}
         self.exit_code: int | None = None
+        self.fatal_signals: set[int] = set()
+        """The signals of which processes have died that the command left behind."""
         self.spares_daemons = True
         """Whether to leave alone descendants that have started their own session. A command that exits by itself may
         have been run precisely to start a daemon."""
@@ -228,6 +238,11 @@ class Job:
         if relay is not None:
             relay.start()
 
+    @property
+    def has_terminated(self) -> bool:
+        """True if the guardian has terminated any process of the job."""
+        return bool(self._terminated)
+
     def poll(self) -> bool:
         """Reap the children that have exited. Return whether any process is left to wait for."""
         try:
@@ -237,6 +252,8 @@ class Job:
                     if not self._is_stopped:
                         self.exit_code = os.waitstatus_to_exitcode(found[1])
                         self.spares_daemons &= self.exit_code >= 0
+                elif os.WIFSIGNALED(found[1]):
+                    self.fatal_signals.add(os.WTERMSIG(found[1]))
         except ChildProcessError:
             return not self._is_subreaper and kill(-self.pid, 0)
         if self.exit_code is None:
@@ -334,23 +351,32 @@ class Guardian:
     """Supervises one job.
 
     The job gets SIGTERM at `deadline`, or when the control pipe closes or says `lost`, and SIGKILL after `grace_s`.
+
+    With `awaits_leftovers`, processes that outlive a command that exits with 0 are part of its work, and may take as
+    long as they need. Otherwise, and once a signal has asked the job to end, they get only `_LINGER_S`.
     """
 
-    def __init__(self, job: Job, control: int, report: int, woken: int, deadline: float, grace_s: float) -> None:
+    def __init__(
+        self, job: Job, control: int, report: int, woken: int, deadline: float, grace_s: float, awaits_leftovers: bool
+    ) -> None:
         self._job = job
         self._control = control
         self._report = report
+        self._woken = woken
         self._pipes = [woken, control]
         self._deadline = deadline
         self._grace_s = grace_s
+        self._awaits_leftovers = awaits_leftovers
         self._kill_at = _NEVER
         self._ended_at = _NEVER
+        self._lingers_since = _NEVER
         self._received = b""
         self._may_warn = job.relay is not None
-        """Whether to warn that processes left behind by the command keep the lock held. Only commands run by a coord
-        worker, whose stderr goes through `job.relay`, get this warning. Under cron, it would be mailed for every run of
-        a script whose output goes through a slow filter such as `gzip`."""
-        self.is_lost = False
+        """Whether to warn that processes left behind by the command keep the lock held. Awaited processes always get
+        this warning, and others only under a coord worker, whose commands write their stderr through `job.relay`."""
+        self._is_waiting = False
+        self._forwarded_in_wait: set[int] = set()
+        self._is_lost = False
 
     def run(self) -> None:
         """Supervise the job until its processes have ended, because only then may the lock be released.
@@ -361,29 +387,47 @@ class Guardian:
             now = time.clock_gettime(_CLOCK)
             if now >= self._deadline:
                 self._lose()
-            if self._job.exit_code is not None and self._ended_at == _NEVER:
-                self._note_exit(now)
-            if now >= self._ended_at + _QUIET_S and self._may_warn and not self.is_lost:
-                self._may_warn = False
-                # Print the warning from a thread, so that a blocked stderr cannot delay terminating the leftover
-                # processes.
-                _thread.start_new_thread(self._job.warn_of_wait, ())
+            if self._job.exit_code is not None:
+                self._follow_leftovers(now)
             if now >= self._kill_at:
                 self._job.terminate(signal.SIGKILL)
                 if now >= max(self._kill_at, self._ended_at) + _UNKILLABLE_S:
                     return
-            elif self._kill_at == _NEVER and now >= self._ended_at + _LINGER_S:
-                self._end_leftovers(now - self._ended_at)
+            elif self._kill_at == _NEVER and now >= self._lingers_since + _LINGER_S:
+                self._end_leftovers(now - self._lingers_since)
             self._job.offer_terminal()
             self._wait()
         if self._ended_at == _NEVER:
             self._note_exit(time.clock_gettime(_CLOCK))
 
+    def report_end(self) -> None:
+        """Write the last line of the report."""
+        # A service's processes are signalled one by one, so the guardian's signal may come after the command's exit.
+        if select.select([self._woken], [], [], 0)[0]:
+            self._read_signals(os.read(self._woken, _PIPE_BYTES_MAX))
+        fatal = self._forwarded_in_wait & self._job.fatal_signals
+        # Terminating the leftovers of a command that has failed interrupts no work.
+        number = signal.SIGTERM if self._job.has_terminated and not self._job.exit_code else min(fatal, default=0)
+        _write(self._report, f"ended {self._job.exit_code} {int(self._is_lost)} {int(number)}")
+
+    def _follow_leftovers(self, now: float) -> None:
+        if self._ended_at == _NEVER:
+            self._note_exit(now)
+        if self._job.exit_code or not self._awaits_leftovers:
+            self._lingers_since = min(self._lingers_since, now)
+        elif not (self._is_waiting or self._is_lost):
+            self._is_waiting = self._may_warn = True
+            _write(self._report, "waiting")
+        if now >= self._ended_at + _QUIET_S and self._may_warn and not self._is_lost:
+            self._may_warn = False
+            # Print the warning from a thread, so that a blocked stderr cannot delay terminating the leftover processes.
+            _thread.start_new_thread(self._job.warn_of_wait, ())
+
     def _note_exit(self, now: float) -> None:
         self._ended_at = now
         if self._job.relay is not None:
             self._job.relay.note_exit()
-        if not self.is_lost:
+        if not self._is_lost:
             _write(self._report, f"exited {self._job.exit_code}")
 
     def _wait(self) -> None:
@@ -393,6 +437,8 @@ class Guardian:
             data = os.read(pipe, 4096)
             if pipe == self._control:
                 self._read_control(data)
+            else:
+                self._read_signals(data)
 
     def _end_leftovers(self, age_s: float) -> None:
         number = signal.SIGTERM if age_s < _LINGER_S + self._grace_s + _POLL_S else signal.SIGKILL
@@ -411,11 +457,24 @@ class Guardian:
             elif word == b"lost":
                 self._lose()
             else:
-                self._job.spares_daemons &= int(text) not in _ENDING_SIGNALS
-                self._job.forward(int(text), is_typed=word == b"typed")
+                self._forward(int(text), is_typed=word == b"typed")
+
+    def _read_signals(self, numbers: bytes) -> None:
+        for number in numbers:
+            if number in STOP_SIGNALS:
+                self._awaits_leftovers &= number not in _ENDING_SIGNALS
+                _write(self._report, f"signalled {number}")
+
+    def _forward(self, number: int, is_typed: bool) -> None:
+        if number in _ENDING_SIGNALS:
+            # A shell starts its background jobs with SIGINT ignored, so without a limit Ctrl-C would not end the wait.
+            self._job.spares_daemons = self._awaits_leftovers = False
+        if self._is_waiting:
+            self._forwarded_in_wait.add(number)
+        self._job.forward(number, is_typed)
 
     def _lose(self) -> None:
-        self.is_lost, self._job.spares_daemons = True, False
+        self._is_lost, self._job.spares_daemons = True, False
         self._terminate()
 
     def _terminate(self) -> None:
@@ -482,12 +541,12 @@ def _catch_signals() -> int:
 
 
 def main(arguments: list[str]) -> None:
-    """Run the guardian. `arguments` are `<control> <report> <tail> <deadline> <grace> <command> …`.
+    """Run the guardian. `arguments` are `<control> <report> <tail> <deadline> <grace> <awaits> <command> …`.
 
     The first three are file descriptors: the pipe for instructions from the parent, the pipe for reports to it, and a
     file that receives the last bytes of the command's stderr. If `tail` is -1, nothing is saved, and the command
     inherits this process's stderr. The command gets SIGTERM at `deadline` unless the parent extends it, and SIGKILL
-    `grace` seconds later.
+    `grace` seconds later. `awaits` is 1 to wait for the processes that outlive a command that exits with 0.
     """
     control, report, tail = map(int, arguments[:3])
     relay = None if tail < 0 else ErrorRelay(tail)
@@ -495,15 +554,15 @@ def main(arguments: list[str]) -> None:
         os.set_inheritable(number, False)
     woken = _catch_signals()
     try:
-        job = Job(arguments[5:], relay)
+        job = Job(arguments[6:], relay)
     except OSError as error:
         _write(report, f"failed {error.errno}")
         return
     _write(report, f"began {job.pid}")
-    guardian = Guardian(job, control, report, woken, float(arguments[3]), float(arguments[4]))
+    guardian = Guardian(job, control, report, woken, float(arguments[3]), float(arguments[4]), arguments[5] == "1")
     guardian.run()
     job.close()
-    _write(report, f"ended {job.exit_code} {int(guardian.is_lost)}")
+    guardian.report_end()
     if relay is not None:
         relay.wait_for_writers()
 

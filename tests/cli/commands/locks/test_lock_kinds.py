@@ -1,4 +1,4 @@
-"""Where `coord lock` accepts `--shared` and `--permits`. `tests/integration/test_lock_command.py` takes the locks."""
+"""Where `lock`, `once` and `queue work` accept flags. `tests/integration/test_lock_command.py` takes the locks."""
 
 from __future__ import annotations
 
@@ -17,30 +17,43 @@ from tests.cli.test_extra_arguments import without_a_cluster  # noqa: F401
         ("a --permits 2 git", {"permits": 2}, "a git"),
         ("a --shared -- git --permits 2", {"shared": True}, "a git --permits 2"),
         ("a -- git clone --shared repo", {}, "a git clone --shared repo"),
-        ("a --shared git --ttl=5 --stdin", {"shared": True, "ttl": 5, "stdin": True}, "a git"),
+        ("a --ttl 5 --stdin=false cat -", {"ttl": 5, "stdin": False}, "a cat -"),
+        ("a -- git log -- file", {}, "a git log -- file"),
+        ("-- a git log -1 -- file", {}, "a git log -1 -- file"),
     ],
 )
 def test_the_flags_are_taken_only_before_the_command(line: str, given: dict[str, object], words: str) -> None:
-    parsed = parse(line.split(), lock.flags)
+    parsed = parse(line.split(), lock.flags, has_command=True)
     assert (parsed.given, parsed.words) == (given, tuple(words.split()))
 
 
+@pytest.mark.parametrize("start", ["lock a", "once a --id=1", "queue work a"])
 @pytest.mark.parametrize(
-    ("line", "flag"),
+    ("command", "flag"),
     [
-        ("a git clone --shared repo", "shared"),
-        ("a git --shared=false", "shared"),
-        ("a git --shared -- repo", "shared"),
-        ("--shared a git --shared", "shared"),
-        ("a make --permits 2", "permits"),
-        ("a make --permits=many --help", "permits"),
+        ("echo delete pod --namespace staging", "--namespace"),
+        ("echo --ttl=5", "--ttl"),
+        ("echo --debug -- repo", "--debug"),
+        ("echo -wjson", "-w"),
+        ("echo --help", "--help"),
+        ("echo -psecret", "-p"),
+        ("echo --api-key=secret", "--api-key"),
     ],
 )
-def test_after_the_first_word_of_the_command_the_flags_are_an_error(line: str, flag: str) -> None:
-    status, stdout, stderr = coord(f"lock {line}")
+def test_a_flag_after_the_first_word_of_the_command_is_refused(start: str, command: str, flag: str) -> None:
+    status, stdout, stderr = coord(f"{start} {command}")
     assert (status, stdout) == (1, "")
-    assert stderr.startswith(f"Error: unknown flag: --{flag}\n")
+    assert stderr.startswith(f"Error: the flag {flag} comes after the first word of the command to run\n")
     assert "put '--' before that command" in stderr
+    assert "secret" not in stderr
+
+
+@pytest.mark.parametrize("start", ["lock a", "once a --id=1", "queue work a"])
+@pytest.mark.parametrize("command", ["echo checkout -- file", "echo --"])
+def test_dashes_after_the_first_word_of_the_command_are_refused(start: str, command: str) -> None:
+    status, stdout, stderr = coord(f"{start} {command}")
+    assert (status, stdout) == (128, "")
+    assert stderr.startswith("Error: '--' comes after the first word of the command to run\n")
 
 
 @pytest.mark.parametrize(

@@ -108,9 +108,9 @@ def test_an_item_that_looks_like_an_id_is_queued(team):
         ("put QUEUE", "standard input is empty", 128),
         ("put QUEUE a b", "put quotes around", 128),
         ("put QUEUE a --delay 31d", "30 days", 128),
-        ("put QUEUE --all", "unknown flag", 128),
+        ("put QUEUE --all", "unknown flag", 1),
         ("work QUEUE", "one queue name, followed by -- and the command", 128),
-        ("work QUEUE more -- true", "one queue name, followed by -- and the command", 128),
+        ("work QUEUE more -- true", "give one name", 128),
         ("work QUEUE -- no-such-command", "not found in $PATH", 1),
         ("work QUEUE --concurrency 0 -- true", "--concurrency must be between 1 and 100", 128),
         ("work QUEUE --concurrency 101 -- true", "--concurrency must be between 1 and 100", 128),
@@ -164,24 +164,36 @@ def test_the_command_ends_at_its_time_limit_which_uses_an_attempt(team):
     until(lambda: family_of(worker.pid) == {worker.pid}, WAIT_S)
 
 
-def test_the_time_limit_is_not_for_what_the_command_leaves_behind(team):
+def test_the_time_limit_covers_what_the_command_leaves_behind(team):
     team.queue.put(b"")
-    team.work("--attempts=1 --time-limit=2.5s", "sh", "-c", "sleep 600 &")
+    team.work("--attempts=1 --time-limit=1s", "sh", "-c", "sleep 600 &")
+    (item,) = until(team.queue.list_set_aside, WAIT_S)
+    assert "time limit" in item.error
+
+
+def test_the_time_limit_does_not_replace_the_failure_of_a_command(team):
+    team.queue.put(b"")
+    team.work("--attempts=1 --time-limit=1.5s", "sh", "-c", "sleep 2 & exit 3")
+    (item,) = until(team.queue.list_set_aside, WAIT_S)
+    assert "exit status 3" in item.error
+
+
+def test_an_item_is_held_until_the_leftovers_have_ended(team):
+    team.queue.put(b"")
+    team.work("--attempts=1", "sh", "-c", "(sleep 3.5; touch uploaded) &")
     team.wait_until_empty()
+    assert (team.directory / "uploaded").exists()
     assert team.queue.list_set_aside() == []
-    assert "the command has exited, but coord is still waiting for sleep[" in team.read("log")
-    assert "time limit" not in team.read("log")
+    assert "the command has exited, but coord is still waiting for sh[" in team.read("log")
 
 
-def test_a_stop_during_the_wait_for_a_leftover_keeps_the_success(team):
+def test_a_stop_that_cuts_a_leftover_short_returns_the_item(team):
     team.queue.put(b"")
     worker = team.work("--grace=0s", "bash", "-c", "exec > >(exec sleep 600)")
     until(lambda: "coord is still waiting for" in team.read("log"), WAIT_S)
     worker.terminate()
     assert worker.wait(WAIT_S) == 0
-    counts = team.queue.counts()
-    assert (counts.waiting, counts.running, counts.delayed, counts.set_aside) == (0, 0, 0, 0)
-    assert "left to another worker" not in team.read("log")
+    assert team.next_attempt() == 1
 
 
 def test_a_failure_names_its_item_and_its_record_ends_with_the_error_output_as_plain_text(team):
@@ -219,17 +231,21 @@ def test_a_daemon_with_the_error_pipe_holds_no_item_and_can_write_after_the_work
 
 def test_what_a_leftover_writes_later_stays_out_of_the_record(team):
     team.queue.put(b"")
-    leftover = "until grep -q waits log; do sleep 0.1; done; echo noise >&2"
+    leftover = "until grep -q waiting log; do sleep 0.1; done; echo noise >&2"
     team.work("--attempts=1", "sh", "-c", f"({leftover}) & echo why >&2; exit 3")
     (item,) = until(team.queue.list_set_aside, WAIT_S)
     assert item.error.endswith("exit status 3: why")
 
 
-def test_a_stop_that_signals_all_processes_costs_no_attempt(team):
+@pytest.mark.parametrize(
+    "script", [LINGERS, f"trap 'exit 0' TERM; ({LINGERS}) & wait", f"({LINGERS}) &"], ids=["dies", "exits", "leftover"]
+)
+def test_a_stop_that_signals_all_processes_returns_the_item_and_costs_no_attempt(team, script):
     team.queue.put(b"")
-    worker = team.work("", "sh", "-c", LINGERS)
+    worker = team.work("", "sh", "-c", f"echo $PPID > guardian; {script}")
     team.read("pid")
-    for pid in [worker.pid, *family_of(worker.pid) - {worker.pid}]:
+    first = [worker.pid, int(team.read("guardian"))]
+    for pid in [*first, *family_of(worker.pid) - set(first)]:
         with suppress(ProcessLookupError):
             os.kill(pid, signal.SIGTERM)
     assert worker.wait(WAIT_S) == 0
@@ -299,6 +315,10 @@ def test_once_ends_its_command_at_the_time_limit_and_the_next_caller_runs_it(tea
     runs = [(run.status, run.error) for run in team.client.runs(team.name)]
     assert runs == [("succeeded", ""), ("failed", "TimeLimitExceeded")]
     team.name += "-leftover"
-    assert once("2.5s", "sh", "-c", "sleep 600 &")[0] == 0
+    assert once("0.5s", "sh", "-c", "sleep 600 &")[0] == 124
+    assert once("1h", "sh", "-c", "kill $PPID")[0] == 143
+    status, said = once("1h", "sh", "-c", "(sleep 3.5; echo uploaded) &")
+    assert (status, said.splitlines()[0]) == (0, "uploaded")
+    assert [run.error for run in team.client.runs(team.name)] == ["", "SIGTERM", "TimeLimitExceeded"]
     status, _, said = run_here(["once", "j", "--id=a", "--time-limit=0s", "--", "true"], team.environ)
     assert (status, b"must be longer than 0s" in said) == (128, True)

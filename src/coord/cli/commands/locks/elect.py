@@ -48,7 +48,7 @@ def _campaign(name: bytes, proposal: bytes, command: Sequence[str], ttl_s: int, 
         try:
             with holding(client, ttl_s, lambda session, _: session.lead(name, proposal)) as (session, leadership):
                 if command:
-                    run_guarded(command, session, leadership)
+                    run_guarded(command, session, leadership, awaits_leftovers=False)
                     return
                 is_elected = True
                 response = client.range_response(leadership.key)

@@ -42,9 +42,7 @@ def _lock(line: Parsed, settings: Settings) -> None:
             with holding(client, ttl_s, recipe, wait_s) as (session, lock):
                 is_held = True
                 if command:
-                    # By default, stdin is passed on only if it is a terminal. So, as with etcdctl, the child cannot
-                    # consume the input of a `while read` loop in the calling script.
-                    run_guarded(command, session, lock, has_stdin=line.given.get("stdin", os.isatty(0)))
+                    run_guarded(command, session, lock, awaits_leftovers=True, has_stdin=line.on("stdin"))
                 else:
                     _hold(client, lock, printer)
         except LockTaken as error:
@@ -98,21 +96,25 @@ def _hold(client: BlockingClient, lock: BlockingLock, printer: Printer) -> None:
 lock = Command(
     "lock",
     _lock,
-    usage="<name> [-- command [arguments]]",
+    usage="<name> [flags] [-- command [arguments]]",
+    has_command=True,
     text="""
     Hold the lock <name> while a command runs. Without a command, print the key of the lock and hold it until Ctrl-C.
 
     The command finds the key in COORD_LOCK_KEY and the fencing token in COORD_LOCK_REV. Every new holder has a higher
     token, so that a resource can reject writes with an older one. The exit status is that of the command, or 128 + n if
-    signal n ended it. The command shares the terminal of 'coord lock', which forwards signals to it.
+    signal n ended it. The command shares the standard input and the terminal of 'coord lock', which forwards signals
+    to it. Put coord's flags before the command. If the command has flags of its own, put -- before it.
 
-    With --shared or --permits, several commands hold the lock at once, and their tokens do not order their writes. Give
-    these flags before the command to run.
+    With --shared or --permits, several commands hold the lock at once, and their tokens do not order their writes.
 
     When the lock is lost, the command and all its descendants get SIGTERM, and SIGKILL before the lease expires. On
     macOS only its process group does. A guardian process does the same if 'coord lock' is killed, or stopped for longer
-    than the TTL. When the command exits, processes that filter its output are allowed to finish. Other processes that
-    it leaves behind, except daemons, are terminated after 3 s and listed in a warning. Then the lock is released.
+    than the TTL.
+
+    After an exit with 0, the lock is held until all processes that the command has left behind, except daemons, have
+    ended, and a warning names them. If the lock is lost meanwhile, or 'coord lock' is told to stop, the status is not
+    0. After a failure, processes that filter the command's output may finish, and the others are terminated after 3 s.
     """,
     examples="""
     coord lock jobs/nightly -- ./nightly.sh      # one host at a time
@@ -123,16 +125,17 @@ lock = Command(
     """,
     flags=(
         TTL,
-        Flag("shared", "Take a read lock, which any number of readers can hold at once.", words_before_max=1),
+        Flag("shared", "Take a read lock, which any number of readers can hold at once."),
         Flag(
             "permits",
             "Take one of the N permits of a semaphore. A lower N of a holder or an earlier waiter counts instead.",
             "",
             int_value,
             "N",
-            words_before_max=1,
         ),
-        Flag("stdin", "Pass standard input to the command, even if it is not a terminal."),
+        Flag(
+            "stdin", "Pass standard input to the command, which is the default. With --stdin=false it gets none.", True
+        ),
         Flag(
             "wait",
             "How long to wait for the cluster and the lock. 0 tries once; without this flag there is no limit.",

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import signal
 import threading
 import time
 from collections.abc import Callable, Iterator
@@ -13,7 +12,7 @@ from typing import Final, cast
 from coord.cli.command import Command
 from coord.cli.flags import Flag, Parsed, duration_value, text_value
 from coord.cli.global_flags import Settings, cluster_errors
-from coord.cli.guarded_command import run_guarded
+from coord.cli.guarded_command import Stopped, run_guarded
 from coord.cli.signals import TTL, Interrupted, interrupted_waiting, interruptible, ttl_of
 from coord.cli.stdio import show_message
 from coord.cli.waiting import holding
@@ -29,17 +28,6 @@ from coord.tools.guardian.launcher import check_executable
 _USAGE: Final = "<name> (--cron EXPRESSION | --every PERIOD | --id ID) -- command [arguments]"
 _TIMED_OUT: Final = 124
 """The exit status when the command exceeds `--time-limit`. It is the same as that of timeout(1)."""
-
-
-class _Stopped(CommandError):
-    """The run failed because a stop signal was forwarded to the command, whatever its exit status.
-
-    Many programs exit with 0 when they are told to stop, although their work is only half done.
-    """
-
-    def __init__(self, number: int) -> None:
-        self.signal_name = signal.Signals(number).name
-        super().__init__(f"the command received {self.signal_name}, so this run counts as failed", status=128 + number)
 
 
 def _once(line: Parsed, settings: Settings) -> None:
@@ -75,8 +63,11 @@ def _once(line: Parsed, settings: Settings) -> None:
         try:
             with holding(client, ttl_s, begin, wait_s) as (session, run), _time_limit(run, limit_s) as stop_timer:
                 os.environ["COORD_ONCE_ID"] = run.id
-                if number := run_guarded(command, session, run, signals=signals, on_exit=stop_timer).stop_signal:
-                    raise _Stopped(number)
+                ended = run_guarded(
+                    command, session, run, awaits_leftovers=True, signals=signals, on_failure=stop_timer
+                )
+                if ended.stop_signal:
+                    raise Stopped("the command", ended.stop_signal)
         except AlreadyDone:
             pass  # another caller did the run; print nothing, because cron mails all output
         except Interrupted:
@@ -84,15 +75,15 @@ def _once(line: Parsed, settings: Settings) -> None:
 
 
 @contextmanager
-def _time_limit(run: BlockingRun, limit_s: float | None) -> Iterator[Callable[[int], None]]:
+def _time_limit(run: BlockingRun, limit_s: float | None) -> Iterator[Callable[[], None]]:
     """Enforce `--time-limit`: fail the job's run once `limit_s` has passed.
 
     The helper process that supervises the user's command then kills it, as it does when the lock is lost. Yields a
-    callback that cancels the timer, to be called when the command exits. Processes that the command leaves behind have
-    their own timeouts, and do not count against this limit.
+    callback that cancels the timer, to be called when the command fails. The processes that a failed command leaves
+    behind have their own timeouts, and the run should keep the command's status.
     """
     if limit_s is None:
-        yield lambda _: None
+        yield lambda: None
         return
     error = TimeLimitExceeded(limit_s)
     passed = threading.Event()
@@ -105,7 +96,7 @@ def _time_limit(run: BlockingRun, limit_s: float | None) -> Iterator[Callable[[i
     timer = threading.Timer(min(limit_s, threading.TIMEOUT_MAX), end)
     timer.start()
     try:
-        yield lambda _: timer.cancel()
+        yield timer.cancel
     finally:
         timer.cancel()
         timer.join()
@@ -114,7 +105,7 @@ def _time_limit(run: BlockingRun, limit_s: float | None) -> Iterator[Callable[[i
 
 
 def _describe(error: BaseException) -> str:
-    if isinstance(error, _Stopped):
+    if isinstance(error, Stopped):
         return error.signal_name
     return f"exit status {error.status}" if isinstance(error, CommandError) else class_name(error)
 
@@ -123,14 +114,18 @@ once = Command(
     "once",
     _once,
     usage=_USAGE,
+    has_command=True,
     text="""
     Run a command on only one of several hosts, once per period or id.
 
     The other callers wait until the command has succeeded, and then exit with 0, as do later callers. If the command
     fails, its caller exits with its status. The next caller then runs the command, as it does if the running host dies.
-    After a crash between the command's exit and the recording of its success, the command runs again. If coord forwards
-    a stop signal to the command, the run counts as failed, whatever its exit status. A period or id whose record the
-    job may no longer have is refused with status 1.
+    After a crash between the command's exit and the recording of its success, the command runs again. A period or id
+    whose record the job may no longer have is refused with status 1.
+
+    A run has succeeded once the command has exited with 0, and all its other processes, except daemons, have ended by
+    themselves. After a stop signal to 'coord once' or to its whole service, the run counts as failed, whatever the
+    command's exit status.
 
     The job stores its time zone and its schedule. A changed schedule takes effect at its next scheduled time. A call
     that is skipped for that reason, or because it matches no scheduled time, prints a message and exits with 0.
@@ -167,7 +162,8 @@ once = Command(
         ),
         Flag(
             "time-limit",
-            "Terminate the command if it runs longer than this, and exit with status 124.",
+            "Terminate the command if it, or a process that it leaves behind, runs longer than this. The exit status "
+            "is then 124.",
             "",
             duration_value,
             "DURATION",

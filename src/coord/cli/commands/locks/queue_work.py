@@ -102,16 +102,19 @@ work = Command(
     "work",
     _work,
     usage=_WORK_USAGE,
+    has_command=True,
     text="""
     Run a command for each item of a queue.
 
-    The item is the command's standard input. If the command exits with 0, the item is removed. Any other outcome counts
-    as a failed attempt. After its last attempt, the item is set aside until 'coord queue put-back' requeues it.
+    The item is the command's standard input. The item is removed once the command has exited with 0, and all its other
+    processes, except daemons, have ended by themselves. Any other exit counts as a failed attempt. After its last
+    attempt, the item is set aside until 'coord queue put-back' requeues it.
+
     COORD_QUEUE_ATTEMPT has the number of the attempt. COORD_LOCK_KEY and COORD_LOCK_REV have the item's lock key and
     fencing token. As with 'coord lock', the command is terminated if the worker loses that lock.
 
     The worker keeps running through cluster outages, until SIGTERM or Ctrl-C. Running commands then have the time in
-    --grace to finish.
+    --grace to finish. If the signal goes to all processes of the service, their items go back without using an attempt.
     """,
     examples="""
     coord queue work mail -- sendmail -t
@@ -130,7 +133,8 @@ work = Command(
         ),
         Flag(
             "time-limit",
-            "Terminate a command that runs longer than this. That counts as a failed attempt for its item.",
+            "Terminate a command if it, or a process that it leaves behind, runs longer than this. That counts as a "
+            "failed attempt for its item.",
             0.0,
             duration_value,
             "DURATION",

@@ -62,7 +62,7 @@ def _register(line: Parsed, settings: Settings) -> None:
                     reporter.start()
                     try:
                         drain = partial(_drain, registration, drain_s) if drain_s else None
-                        run_guarded(command, session, None, before_sigterm=drain)
+                        run_guarded(command, session, None, awaits_leftovers=False, before_sigterm=drain)
                     finally:
                         ended.set()
                         reporter.join()

@@ -1,4 +1,4 @@
-"""Work that has finished and only cleans up, as `coord queue work` does after its command's exit."""
+"""Work that has finished and only cleans up, as `coord queue work` does after its command has failed."""
 
 from __future__ import annotations
 
