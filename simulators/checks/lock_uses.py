@@ -11,6 +11,7 @@ from typing import Final, Protocol
 from attrs import define, field
 
 from coord.client.client import Client
+from coord.client.core.calls import Connection
 from coord.client.recipes.locks.lease.deadline import margin_s
 from coord.client.recipes.locks.lock.ownership import Ownership
 from coord.errors import LockTaken, LockTimeout, LockUnreachable
@@ -21,6 +22,9 @@ PERMITS: Final = 2
 SANE_WAIT_S: Final = 0.5
 """A healthy cluster grants a session and answers a contender within this time."""
 _WITHDRAW_S: Final = 0.3
+_TRY_REQUESTS: Final = 8
+_LATE_S: Final = 0.2
+"""A first try has at most `_TRY_REQUESTS` requests, and each may take this much longer than two round trips."""
 _REFUSED_S: Final = 2.0
 _POLL_S: Final = 0.05
 _INSTANT_S: Final = 1e-4
@@ -69,6 +73,25 @@ class Use:
         """Note that its wait is over. A second call does nothing."""
         self.answered_at = min(self.answered_at, current_loop().now())
         self.answered.set()
+
+
+@define(eq=False)
+class _FirstTry:
+    """Bounds the first try of a use, which may outlast a short wait, but only while the client hears from a node."""
+
+    use: Use
+    _connections: set[Connection] = field(factory=set)
+    _round_trip_s: float = 0.0
+
+    def may_last_until(self) -> float:
+        """Note the client's connections and its round trip, which may be gone later, and return the bound so far."""
+        core = self.use.client._driver.core
+        self._connections.update(core.connections)
+        self._round_trip_s = max(self._round_trip_s, core.round_trip_s)
+        heard_at = max([self.use.began_at, *(one.heard_at for one in self._connections)])
+        longest_s = _TRY_REQUESTS * (2 * self._round_trip_s + _LATE_S)
+        # The next request may be a client's first write, which takes two requests of two round trips each.
+        return min(heard_at + 4 * self._round_trip_s, self.use.began_at + longest_s)
 
 
 @define(eq=False)
@@ -136,10 +159,14 @@ class LockUses:
     async def _report_when_late(self, use: Use) -> None:
         loop = current_loop()
         if use.wait:
-            await loop.sleep_until(use.began_at + use.wait)
-            await _let_others_run()
-            await loop.sleep(_WITHDRAW_S)
-            await _let_others_run()
+            first_try = _FirstTry(use)
+            ends_at = -math.inf
+            while ends_at < (ends_at := max(ends_at, use.began_at + use.wait, first_try.may_last_until())):
+                await loop.sleep_until(ends_at)
+                await _let_others_run()
+                first_try.may_last_until()
+                await loop.sleep(_WITHDRAW_S)
+                await _let_others_run()
         else:
             self.witness.happened["tries that all endpoints refused"] += self.all_refuse()
             for _ in range(round(_REFUSED_S / _POLL_S)):

@@ -11,6 +11,7 @@ from simulators.mutants.hunt import Mutant, Patch, SeedResult
 _LOCKS: Final = "coord.client.recipes.locks."
 _ACQUISITION: Final = _LOCKS + "lock.acquisition"
 _REENTRY: Final = _LOCKS + "lock.reentry"
+_WAITING: Final = "coord.client.recipes.waiting"
 _POOL: Final = _LOCKS + "session_pool.aio"
 _REAL_NODES: Final = "real nodes"
 
@@ -58,13 +59,13 @@ MUTANTS: Final = (
     _mutant(
         "withdraw for a second after a wait",
         "S26",
-        Patch(_ACQUISITION, "if is_work else WITHDRAW_S", "if True else WITHDRAW_S"),
+        Patch(_ACQUISITION, "if is_work else self._overrun_s", "if True else self._overrun_s"),
         "passed its bound",
     ),
     _mutant(
         "go on with a try that all endpoints refuse",
         "S26",
-        Patch(_ACQUISITION, "REFUSED_S: Final = 1.2", "REFUSED_S: Final = 60"),
+        Patch(_WAITING, "REFUSED_S: Final = 1.2", "REFUSED_S: Final = 60"),
         "a refused try has passed its bound",
         on="kill",
     ),

@@ -126,7 +126,8 @@ async def test_an_error_that_is_no_exception_uses_an_attempt(client, session):
 
 
 @pytest.mark.parametrize("is_applied", [True, False])
-def test_a_claim_that_times_out_during_its_take_uses_no_attempt(monkeypatch, is_applied):
+@pytest.mark.parametrize("is_cancelled", [True, False])
+def test_a_claim_that_ends_during_its_take_uses_no_attempt(monkeypatch, is_applied, is_cancelled):
     @on_a_node
     async def scenario(client, session):
         queue = await filled(client, b"a")
@@ -141,9 +142,11 @@ def test_a_claim_that_times_out_during_its_take_uses_no_attempt(monkeypatch, is_
             return await call(driver, is_write, *rest, **options)
 
         monkeypatch.setattr(Driver, "call", slow)
-        with pytest.raises(TimeoutError):
-            await done(queue, session, wait=1, attempts=1)
-        assert await done(queue, session, wait=0, attempts=1) == (b"a", 1)
+        if is_cancelled:
+            with pytest.raises(trio.TooSlowError), trio.fail_after(1):
+                await done(queue, session, attempts=1)
+        assert await done(queue, session, wait=1, attempts=1) == (b"a", 1)
+        assert await keys(client) == []
 
     scenario(monkeypatch)
 

@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Any
 
-from coord.client.core.calls import Call, Subscription
+from coord.client.core.calls import Call, LockWait, Subscription
 from coord.client.core.retry import is_at_limit
 from coord.client.core.watch_state import WatchState
 from coord.client.driver import Driver
@@ -23,12 +23,14 @@ async def run(
     steps: Steps[Outcome],
     shielded_s: float = math.inf,
     when_sent: Callable[[], object] | None = None,
+    when_answered: Callable[[], object] | None = None,
 ) -> Outcome:
     """Run a recipe's generator to its end, and return its result. Raises what the recipe raises.
 
     With `shielded_s`, its requests continue even if the caller is cancelled, for at most this many seconds in total,
     after which `StepsTimeout` is raised. This is cheaper than a shielded cancel scope, but only works for recipes that
     never wait on a watch. `when_sent` is called after the first request is sent, before its response is awaited.
+    `when_answered` is called after each successful response, and when a node queues a request for a lock.
     """
     is_shielded = shielded_s != math.inf
     deadline = driver.now() + shielded_s if is_shielded else math.inf
@@ -45,10 +47,15 @@ async def run(
                     began = driver.now()
                     if is_shielded and (timeout := deadline - began) <= 0:
                         raise StepsTimeout
-                    call = await _send(driver, request, timeout, when_sent, is_shielded=is_shielded)
+                    sending = _send(driver, request, timeout, when_sent, is_shielded=is_shielded)
+                    if when_answered is not None and request.lock_wait is not None:
+                        sending = _telling_if_queued(sending, request.lock_wait, when_answered)
+                    call = await sending
                     result = Reply(request.parse(call.header(), call.reply[2]), call.sends == 1)
                     if request.lock_wait is None:
                         driver.core.note_round_trip(driver.now() - began)
+                    if when_answered is not None:
+                        when_answered()
                 elif isinstance(step, CallAll):
                     result = await _call_all(driver, step)
                 else:
@@ -98,6 +105,14 @@ def _send(
         when_sent=when_sent,
         lock_wait=request.lock_wait,
     )
+
+
+async def _telling_if_queued(sending: Awaitable[Call], wait: LockWait, tell: Callable[[], object]) -> Call:
+    wait.on_queued = tell
+    try:
+        return await sending
+    finally:
+        wait.on_queued = None  # the contender keeps `wait`, so `tell` would close a reference cycle
 
 
 async def _wait(driver: Driver, step: AwaitChange | Pause, paused_s: float) -> None:

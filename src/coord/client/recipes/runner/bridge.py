@@ -19,6 +19,7 @@ from typing import Any, Generic, Self, TypeVar
 from coord.client.driver import Driver
 from coord.client.recipes.runner.aio import run
 from coord.client.recipes.runner.skipped_exit import Statement, take_statement, watched_exit
+from coord.client.recipes.waiting import is_refused_before, no_endpoint_reached
 from coord.client.requests import Request
 from coord.client.steps import Outcome, Steps, StepsTimeout
 from coord.client.sync import threads
@@ -284,6 +285,39 @@ def run_steps(driver: BlockingDriver, steps: Steps[Outcome], until: float = math
         raise StepsTimeout
 
     return driver.run(run_in_time)
+
+
+def wait_then_ask(driver: BlockingDriver, steps_for: Callable[..., Steps[Outcome]], until: float) -> Outcome:
+    """Run a recipe that waits for something, and return its outcome. At `until`, ask the cluster once instead.
+
+    `steps_for(tries_once=True)` must return steps that neither wait nor retry, and that are safe to cancel.
+    """
+    with suppress(StepsTimeout):
+        return run_steps(driver, steps_for(tries_once=False), until)
+    return driver.run(_try_once, steps_for(tries_once=True))
+
+
+async def _try_once(driver: Driver, steps: Steps[Outcome]) -> Outcome:
+    """Run a recipe with the client's normal timeout, but give up early if no endpoint accepts a connection."""
+    began_at = driver.now()
+    has_tried = driver.loop.event()
+    # The nursery would wrap the recipe's error in a group, so a future carries it out.
+    outcome: Future[Outcome] = Future()
+
+    async def ask() -> None:
+        try:
+            outcome.set_result(await run(driver, steps))
+        except Exception as error:
+            outcome.set_exception(error)
+        has_tried.set()
+
+    async with driver.loop.nursery() as nursery:
+        nursery.start_soon(ask)
+        if await is_refused_before(driver, has_tried):
+            nursery.cancel_scope.cancel()
+    if not outcome.done():
+        raise no_endpoint_reached(driver, began_at)
+    return outcome.result()
 
 
 def run_to_end(portal: Portal, work: Callable[[], Awaitable[None]]) -> None:

@@ -274,8 +274,9 @@ def test_an_empty_queue_is_neither_taken_nor_unreachable():
             assert type((await failure_of(claim))[0]) is LockTimeout
             network.cut(ONE)
             error, took_s = await failure_of(claim)
-            assert type(error) is LockUnreachable
-            assert took_s <= 1.3
+            assert isinstance(error, LockUnreachable)
+            assert isinstance(error, ConnectionFailed)
+            assert took_s <= 1 + 1.5, "the wait, and a try that every endpoint refuses"
 
     run_scenario(scenario)
 
@@ -366,7 +367,7 @@ def test_a_far_client_believes_what_the_node_has_said():
             await hold(client.lock("b"), 0)
             error, took_s = await failure_of(client.lock("a", wait=2))
             assert (type(error), took_s) == (LockTaken, 2.3)
-            assert type((await failure_of(client.lock("b", wait=0.1)))[0]) is LockUnreachable
+            await hold(client.lock("b", wait=0.1), 0)
 
     play(scenario, size=1)
 

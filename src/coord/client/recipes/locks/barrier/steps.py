@@ -21,7 +21,7 @@ from coord.client import op, requests
 from coord.client.recipes.locks.lease.claims import remove_key
 from coord.client.recipes.locks.lease.deadline import LeaseDeadline, call_until_lost
 from coord.client.recipes.outages import read_with_retry
-from coord.client.steps import AwaitChange, Steps, call
+from coord.client.steps import AwaitChange, Steps, ask_once, call
 from coord.client.txn import Key, create_revision, integer, key_bytes, mod_revision
 from coord.errors import CoordError, NotFound, SessionLost
 from coord.protocol.locks import contender_key, is_contender
@@ -44,12 +44,13 @@ def release(key: bytes) -> Steps[bool]:
     return reply.answer.deleted > 0
 
 
-def await_release(key: bytes) -> Steps[None]:
-    """Return once a barrier is down."""
+def await_release(key: bytes, *, tries_once: bool = False) -> Steps[bool]:
+    """Return True once a barrier is down. With `tries_once`, return False if it is up, and raise in an outage."""
+    ask = ask_once if tries_once else read_with_retry
     while True:
-        found = yield from read_with_retry(requests.range_(key, {"keys_only": True}, 0))
-        if not found.kvs:
-            return
+        found = yield from ask(requests.range_(key, {"keys_only": True}, 0))
+        if tries_once or not found.kvs:
+            return not found.kvs
         yield AwaitChange(key, found.header.revision + 1, only_deletes=True)
 
 

@@ -12,8 +12,7 @@ from coord.client.recipes.locks.barrier import steps
 from coord.client.recipes.locks.barrier.aio import DoubleBarrier
 from coord.client.recipes.locks.barrier.steps import Party
 from coord.client.recipes.locks.lease.sync import BlockingLeaseHolder
-from coord.client.recipes.runner.bridge import Bridged, Entered, run_steps
-from coord.client.steps import StepsTimeout
+from coord.client.recipes.runner.bridge import Bridged, Entered, run_steps, wait_then_ask
 from coord.client.sync import threads
 from coord.client.sync.driver import BlockingDriver
 from coord.client.sync.portal import Portal
@@ -54,13 +53,11 @@ class BlockingBarrier:
     def wait(self, timeout: float | None = None) -> None:
         """Return once the barrier is down; it waits through any outage.
 
-        Raises `TimeoutError` after `timeout` seconds; None waits forever.
+        After `timeout` seconds it asks the cluster once more, and raises `TimeoutError` if the barrier is still up, or
+        the error of an outage. None waits forever.
         """
-        until = ends_at(timeout)
-        try:
-            run_steps(self._driver, steps.await_release(self._key), until)
-        except StepsTimeout:
-            raise TimeoutError(f"the barrier was not released within {timeout:g} s") from None
+        if not wait_then_ask(self._driver, partial(steps.await_release, self._key), ends_at(timeout)):
+            raise TimeoutError(f"the barrier was not released within {timeout:g} s")
 
 
 class BlockingDoubleBarrier(Bridged[DoubleBarrier], AbstractContextManager["BlockingDoubleBarrier"]):

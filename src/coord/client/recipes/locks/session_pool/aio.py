@@ -19,6 +19,7 @@ from coord.client.recipes.locks.lock.ownership import KeyWatchers, OwnershipT
 from coord.client.recipes.locks.lock.state import Asker, Terms
 from coord.client.recipes.locks.session_pool.state import IDLE_CHECK_S, Blocks
 from coord.client.recipes.outages import PAUSE_S, report_wait
+from coord.client.recipes.waiting import no_endpoint_reached
 from coord.errors import (
     ClientClosed,
     ConnectionFailed,
@@ -173,9 +174,21 @@ class PooledAcquisition(Acquisition[OwnershipT]):
         If the lease grant failed, raise its error.
         """
         pooled = self._pool.session(self._ttl_s, number)
-        if not pooled.opened.is_set():
+        while not pooled.opened.is_set():
+            began_at = self._driver.now()
+            before_s = self._driver.handshake_s
             with self._wait_for_cluster(pooled.session):
                 await pooled.opened.wait()
+            if not self._extends_wait:
+                break
+            if pooled.opened.is_set():
+                if pooled.error is None:
+                    self._limit.note_progress(self._driver.now())
+            elif (handshake_s := self._driver.handshake_s - before_s) > 0:
+                # The client has connected meanwhile, and so has its first measure of a round trip.
+                self._limit.note_progress(began_at + handshake_s)
+            else:
+                break
         if not pooled.opened.is_set():
             self._raise_if_refused()
             return None
@@ -183,7 +196,7 @@ class PooledAcquisition(Acquisition[OwnershipT]):
             # The lease grant of the pooled session could not connect. An earlier caller may have started that grant,
             # and its error message would state how long that caller waited. Raise a new error with this caller's
             # waiting time.
-            raise self._no_endpoint_reached()
+            raise no_endpoint_reached(self._driver, self._began_at)
         if pooled.error is not None:
             raise pooled.error
         return pooled.session

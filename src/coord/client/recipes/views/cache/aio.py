@@ -16,7 +16,7 @@ from coord.client.recipes.views.cache.catch_up import CatchUp
 from coord.client.recipes.views.cache.state import RELIST_PAUSE_S, CacheState
 from coord.client.watch import Watch
 from coord.errors import ClientClosed, ResourceExhausted
-from coord.runtime.loop import Nursery
+from coord.runtime.loop import Event, Nursery, Scope
 from coord.types import KeyValue, prefix_end
 
 
@@ -43,6 +43,7 @@ class RangeCache:
         self._state = state or CacheState()
         self._watch: Watch | None = None
         self._is_denied = False
+        self._rereading: tuple[Scope, Event] | None = None
         self.catch_up = CatchUp(driver, start, self._state)
 
     async def __aenter__(self) -> Self:
@@ -119,6 +120,27 @@ class RangeCache:
         finally:
             self.catch_up.note_news(self._watch)
 
+    async def next_in(self, nursery: Nursery) -> None:
+        """Wait as `next` does, but if the range must be read again, do that in a task that outlives a cancellation.
+
+        Otherwise a caller who polls with short timeouts would start that read again and again, and never finish it.
+        """
+        if self._watch is not None or self._driver.is_closed:
+            await self.next()
+            return
+        if self._rereading is None:
+            self._rereading = self._driver.loop.scope(), self._driver.loop.event()
+            nursery.start_soon(self._reread, *self._rereading)
+        await self._rereading[1].wait()
+
+    async def _reread(self, scope: Scope, has_ended: Event) -> None:
+        try:
+            with scope, suppress(ClientClosed):
+                await self.next()
+        finally:
+            self._rereading = None
+            has_ended.set()
+
     def _note_denial(self, error: Exception) -> None:
         self.catch_up.note_denial(error)
         if not self._is_denied:
@@ -147,6 +169,8 @@ class RangeCache:
 
     def close(self) -> None:
         """Close the watch, and end the waits of `catch_up`."""
+        if self._rereading is not None:
+            self._rereading[0].cancel()
         self.close_watch()
         self.catch_up.close()
 

@@ -26,7 +26,8 @@ from coord.types import KeyValue, prefix_end
 class BlockingRangeCache:
     """The blocking form of a `RangeCache`: a local copy of a key range.
 
-    The copy changes only during a call of `next`, which only one thread at a time may make.
+    The copy changes only during a call of `next` or `poll`, except that `poll` may leave a read running, which replaces
+    `kvs` with a new dict. Only one thread at a time may make those calls.
     """
 
     def __init__(self, driver: BlockingDriver, start: bytes, end: bytes, timeout: float | None) -> None:
@@ -91,17 +92,32 @@ class BlockingRangeCache:
         node = (watch and watch.header()) or Header(self._state.cluster_id, 0, self._state.revision, 0)
         return Header(node.cluster_id, node.member_id, self._state.revision, node.raft_term)
 
-    def next(self, timeout: float, until: float = math.inf) -> None:
+    def next(self, timeout: float) -> None:
         """Wait up to `timeout` seconds until the cached pairs or `is_live` may have changed. Raises `ClientClosed`.
 
-        If the range must be read again, that read is limited only by its own timeout and by the deadline `until`. With
-        a short `timeout`, a large read might never finish (S45).
+        If the range must be read again, that read is limited only by its own timeout. With a short `timeout`, a large
+        read might never finish (S45).
         """
 
         async def wait(driver: Driver) -> None:
             cache = self._on(driver)
-            with driver.loop.scope(deadline=until if cache._watch is None else driver.now() + timeout):
+            with driver.loop.scope(deadline=math.inf if cache._watch is None else driver.now() + timeout):
                 await cache.next()
+
+        self._driver.run(wait)
+
+    def poll(self, timeout: float) -> None:
+        """Apply the changes that have arrived, or wait up to `timeout` seconds for some. Raises `ClientClosed`.
+
+        Unlike `next`, this always returns in time. If the range must be read again, that goes on in the background.
+        """
+
+        async def wait(driver: Driver) -> None:
+            cache = self._on(driver)
+            portal = self._driver._started_portal
+            with driver.loop.within(timeout):
+                # A destructor's call runs on an event loop of its own, which has no background tasks.
+                await (cache.next_in(portal.nursery) if portal and portal.driver is driver else cache.next())
 
         self._driver.run(wait)
 

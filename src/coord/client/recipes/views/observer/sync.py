@@ -79,11 +79,12 @@ class BlockingObservation(AbstractContextManager["BlockingObservation"]):
     def next(self, timeout: float | None = None) -> Owner | None:
         """Wait until the owner or its value changes, and return the owner, or None if there is none.
 
-        The first call returns the current owner at once. Raises `TimeoutError` after `timeout` seconds; None waits
-        forever.
+        The first call returns the current owner at once. Raises `TimeoutError` after `timeout` seconds, also in an
+        outage; None waits forever. With `timeout=0` it returns a change that has already arrived.
         """
         until = ends_at(timeout)
         self._before_read()
+        self._cache.poll(0.0)
         while True:
             owner = owner_among(self._prefix, self._cache.kvs.values())
             if not self._has_yielded or owner != self._last:
@@ -93,4 +94,4 @@ class BlockingObservation(AbstractContextManager["BlockingObservation"]):
             left_s = until - real_time.monotonic()
             if left_s <= 0:
                 raise TimeoutError(f"the owner did not change within {timeout:g} s")
-            self._cache.next(min(left_s, POLL_S), until)
+            self._cache.poll(min(left_s, POLL_S))

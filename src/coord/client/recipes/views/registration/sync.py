@@ -113,11 +113,13 @@ class BlockingRegistration(RegistrationState, Bridged[Registration], AbstractCon
     def wait_registered(self, timeout: float | None = None) -> None:
         """Return once the instance is registered: its checks pass, and the cluster has accepted it.
 
-        Raises `TimeoutError` after `timeout` seconds; None waits forever.
+        Raises `TimeoutError` if it is not registered after `timeout` seconds, also in an outage; None waits forever.
         """
-        self._wait(Registration.wait_registered, timeout)
+        self._wait(Registration.wait_registered, timeout, lambda: self.is_registered)
 
-    def _wait(self, work: Callable[[Registration], Awaitable[None]], timeout: float | None) -> None:
+    def _wait(
+        self, work: Callable[[Registration], Awaitable[None]], timeout: float | None, is_done: Callable[[], bool] = bool
+    ) -> None:
         until = ends_at(timeout)
         inner = self._inner
         if inner is None or not self._is_open:
@@ -126,8 +128,10 @@ class BlockingRegistration(RegistrationState, Bridged[Registration], AbstractCon
 
         async def work_in_time(driver: Driver) -> None:
             with driver.loop.scope(deadline=until):
-                return await work(inner)
-            raise TimeoutError(f"{self._claim.name} took longer than {timeout:g} s: {self.why_not}")
+                await work(inner)
+                return
+            if not is_done():
+                raise TimeoutError(f"{self._claim.name} took longer than {timeout:g} s: {self.why_not}")
 
         threads.require_threads()
         self._session.driver.run(work_in_time)

@@ -76,8 +76,9 @@ class Queue:
 
         `retry_delays` says for each attempt how many seconds the item waits after an error. The last one repeats.
 
-        Entering waits for an item. After `wait` seconds it raises `LockTimeout`, a `TimeoutError`. If the claim
-        is lost, the block raises `LockLost`, as that of a lock does. A session may hold many claims.
+        Entering waits for an item. After `wait` seconds it asks the cluster once more, and raises `LockTimeout`, a
+        `TimeoutError`, if there is no item, or `LockUnreachable` in an outage. If the claim is lost, the block raises
+        `LockLost`, as that of a lock does. A session may hold many claims.
         """
         consumer = consumer_of(session.lease_deadline, self._state, self._prefix, attempts, retry_delays)
         return session._context(WorkContext, Item, consumer, wait)

@@ -4,24 +4,24 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from contextlib import AbstractContextManager, suppress
+from functools import partial
 
 from coord.client.clock import ends_at
 from coord.client.layout.queue_counts import QueueCounts
 from coord.client.layout.queue_keys import checked_delay
 from coord.client.program.arguments import checked
 from coord.client.recipes.locks.lock.sync import BlockingLock
-from coord.client.recipes.runner.bridge import run_steps
+from coord.client.recipes.runner.bridge import run_steps, wait_then_ask
 from coord.client.recipes.session.sync import BlockingSession
 from coord.client.recipes.workers.queue import inspect, steps
 from coord.client.recipes.workers.queue.claim import ATTEMPTS, RETRY_DELAYS_S, HeldItem, consumer_of
 from coord.client.recipes.workers.queue.inspect import SetAsideItem
 from coord.client.recipes.workers.queue.state import state_of
 from coord.client.recipes.workers.work.sync import BlockingWorkContext
-from coord.client.steps import StepsTimeout
 from coord.client.sync import threads
 from coord.client.sync.driver import BlockingDriver
 from coord.client.txn import Key, key_bytes, value_bytes
-from coord.runtime import forks, real_time
+from coord.runtime import forks
 
 
 class BlockingItem(HeldItem, BlockingLock):
@@ -84,8 +84,9 @@ class BlockingQueue:
 
         `retry_delays` says for each attempt how many seconds the item waits after an error. The last one repeats.
 
-        Entering waits for an item. After `wait` seconds it raises `LockTimeout`, a `TimeoutError`. If the claim
-        is lost, the block raises `LockLost`, as that of a lock does. A session may hold many claims.
+        Entering waits for an item. After `wait` seconds it asks the cluster once more, and raises `LockTimeout`, a
+        `TimeoutError`, if there is no item, or `LockUnreachable` in an outage. If the claim is lost, the block raises
+        `LockLost`, as that of a lock does. A session may hold many claims.
         """
         consumer = consumer_of(session.lease_deadline, self._state, self._prefix, attempts, retry_delays)
         return BlockingWorkContext(session, BlockingItem, consumer, wait)
@@ -117,7 +118,8 @@ class BlockingQueue:
     def get(self, timeout: float | None = None) -> bytes:
         """Wait for the first item, remove it, and return it. It waits through any outage.
 
-        Raises `TimeoutError` if there is no item within `timeout` seconds; None waits forever. Nothing is taken then.
+        After `timeout` seconds it asks the cluster once more, so `timeout=0` gets an item that is there. It then raises
+        `TimeoutError` if there is none, or the error of an outage. Nothing is taken then. None waits forever.
 
         Raises `OutcomeUnknown` if it cannot find out whether it took an item: the item may be lost. Ctrl-C during the
         call can lose an item too.
@@ -130,10 +132,8 @@ class BlockingQueue:
         lock_timeout_s = -1 if timeout is None else max(timeout, 0.0)
         try:
             has_lock = lock.acquire(timeout=lock_timeout_s)
-            if has_lock:
-                return self._take_first(until)
-        except StepsTimeout:
-            raise TimeoutError(f"no item became available in the queue within {timeout:g} s") from None
+            # A thread whose time is up before its turn asks the cluster all the same.
+            value = self._take_first(until)
         finally:
             if has_lock:
                 lock.release()
@@ -142,20 +142,21 @@ class BlockingQueue:
                 # it.
                 with suppress(RuntimeError):
                     lock.release()
-        raise TimeoutError(
-            f"no item became available in the queue within {timeout:g} s: other threads are also waiting for one"
-        )
+        if value is None:
+            raise TimeoutError(f"no item became available in the queue within {timeout:g} s")
+        return value
 
-    def _take_first(self, until: float) -> bytes:
-        while True:
-            for item in run_steps(self._driver, steps.first_items(self._state, self._prefix), until):
-                # Give the delete time to complete, even past the deadline. Without its response, the item could be
-                # removed from the queue and never returned.
-                left_s = max(until - real_time.monotonic(), self._driver.cleanup_timeout_s)
-                is_taken = run_steps(self._driver, steps.take(self._prefix, item, min(left_s, self._driver.timeout)))
+    def _take_first(self, until: float) -> bytes | None:
+        """Take an item and return it, or return None if the queue has none at `until`."""
+        while items := wait_then_ask(self._driver, partial(steps.first_items, self._state, self._prefix), until):
+            for item in items:
+                # The deadline does not limit the delete. Without its response, the item could be removed from the
+                # queue and never returned.
+                is_taken = run_steps(self._driver, steps.take(self._prefix, item, lambda: self._driver.now() >= until))
                 if is_taken:
                     return item.value
                 if is_taken is None:
                     # The cluster could not process the delete that takes this item, so the item is presumably still
                     # first in the queue. Read the queue again instead of skipping ahead to the next item.
                     break
+        return None

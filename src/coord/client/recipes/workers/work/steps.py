@@ -41,6 +41,11 @@ class Work(Contender):
         """The fence for the contender's own bookkeeping writes, so that they fail once it is no longer the owner."""
         return KeyFence(self.owner_key, self.create_revision)
 
+    @property
+    def may_have_work(self) -> bool:
+        """True if `leave` has writes to make besides the delete of the contender's key."""
+        return self.unrecorded is not None
+
     def note_outcome(self, error: BaseException | None) -> None:
         """Prepare the writes, in `unrecorded`, for a block that raised `error`, or that succeeded if it is None."""
         raise NotImplementedError
