@@ -171,6 +171,12 @@ MUTANTS: Final = (
         setting="semaphores",
     ),
     _mutant(
+        "take a party that has left for finished",
+        "a barrier hides no failure",
+        ("coord.client.recipes.locks.barrier.party", "IF_PASSED if self._unreported(keys) > 0 else ", ""),
+        setting="owners",
+    ),
+    _mutant(
         "keep a waiter at a member that is not current",
         "S30",
         ("coord.node.effects", "    if node.locks.load:\n", "    if False:\n"),

@@ -214,6 +214,7 @@ class ProgramRun:
 
     async def _meet(self, client: Client) -> None:
         """Meet another program, repeatedly. A program whose wait times out leaves."""
+        work = random.Random(self.run)
         while not self.observer.is_over:
             await trio.sleep(self.randomness.choice((0.1, 1.0)))
             with suppress(CoordError):
@@ -221,10 +222,24 @@ class ProgramRun:
                     visit = self.observer.arrive(self.run)
                     try:
                         with trio.move_on_after(self.randomness.choice((0.02, 3.0))):
-                            async with session.double_barrier(PARTY, 2):
-                                self.observer.check_entry(self.run, visit)
+                            await self._take_part(session, visit, work_s=work.choice((0.0, 0.0, 0.3, math.inf)))
                     finally:
                         visit.append(trio.current_time())
+
+    async def _take_part(self, session: Session, visit: list[float], work_s: float) -> None:
+        """Pass the double barrier once. Endless work fails when the caller's time is up."""
+        observer = self.observer
+        was_quiet = observer.is_quiet
+        barrier = session.double_barrier(PARTY, 2)
+        is_broken = False
+        try:
+            async with barrier:
+                observer.check_entry(self.run, visit)
+                await trio.sleep(work_s)
+                observer.finished.add(barrier._party.create_revision)
+        except coord.BarrierBroken:
+            is_broken = True
+        observer.check_verdict(self.run, barrier._party._gathered.values(), is_broken=is_broken, was_quiet=was_quiet)
 
     async def _queue(self, client: Client) -> None:
         queue = client.queue(QUEUE)

@@ -76,6 +76,8 @@ MUST_HAPPEN: Final = (
     "items taken",
     "owners observed",
     "met",
+    "barriers passed",
+    "barriers broken",
     "elections",
     "leases expired",
     "dials of a balancer",

@@ -10,7 +10,7 @@ import trio
 from attrs import define
 
 from coord.client.client import Client
-from coord.errors import CoordError
+from coord.errors import BarrierBroken, CoordError
 from coord.testing import Cluster
 from simulators.nodes.scenarios import play
 from tests.simulation.faults import TTL_S, disturb
@@ -26,10 +26,12 @@ def test_a_dead_waiter_is_replaced_and_a_dead_participant_blocks_no_other() -> N
 
         async def take_part(name: str, seconds: float) -> None:
             async with cluster.client() as client, client.session(ttl=TTL_S) as session:
-                async with session.double_barrier(NAME, 3):
-                    log.append(f"{name} is in")
-                    await cluster.advance(seconds)
-                log.append(f"{name} is out")
+                try:
+                    async with session.double_barrier(NAME, 3):
+                        log.append(f"{name} is in")
+                        await cluster.advance(seconds)
+                except BarrierBroken:
+                    log.append(f"{name} is told")
 
         cluster.launch("dies waiting", take_part, "dies waiting", 0.0)
         await cluster.advance(1.0)
@@ -49,9 +51,10 @@ def test_a_dead_waiter_is_replaced_and_a_dead_participant_blocks_no_other() -> N
         await cluster.advance(3.0)
         assert len(log) == 3, "the lease of the dead one still lives"
         await cluster.advance(2.0 * TTL_S)
-        assert sorted(log[3:]) == ["a is out", "b is out"]
+        assert sorted(log[3:]) == ["a is told", "b is told"]
         async with cluster.client() as client:
             assert [pair async for pair in client.range(f"{NAME}/", prefix=True)] == []
+        assert not any(member.host.log.of("client.keys.deleted") for member in cluster.members.values()), "routine"
 
     play(scenario)
 

@@ -51,6 +51,8 @@ class AwaitChange:
     range_end: bytes = b""
     only_deletes: bool = False
     timeout_s: float = math.inf
+    or_else: AwaitChange | None = None
+    """A second change that ends the wait too. It costs a second watch."""
 
 
 @frozen

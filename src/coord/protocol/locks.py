@@ -13,6 +13,9 @@ READ: Final = b"read/"
 WRITE: Final = b"write/"
 SIDES: Final = (b"/" + READ, b"/" + WRITE)
 """The endings of the two key prefixes of a read-write lock: one for its readers, and one for its writers."""
+IF_PASSED: Final = b"if-passed-"
+IF_BROKEN: Final = b"if-broken-"
+"""Below `name/party/`, these begin the two keys of a party that waits at the end of a double barrier."""
 
 
 class LockKind(IntEnum):

@@ -7,7 +7,7 @@ import time
 
 import pytest
 
-from coord.errors import SessionLost
+from coord.errors import BarrierBroken, SessionLost
 from tests.client.recipes.blocking_rig import ManualClock, a_client, ended, in_thread, served, wait_until
 
 
@@ -59,6 +59,20 @@ def test_parties_enter_and_leave_together() -> None:
             assert raised == []
         assert sorted(left) == [0, 1, 2]
         assert node.keys_below(b"step/") == node.leases_left == []
+
+
+def test_a_thread_that_fails_inside_breaks_the_barrier_for_the_other() -> None:
+    with served() as (node, listener), a_client(listener) as client:
+
+        def fail() -> None:
+            with client.session() as session, session.double_barrier("step", 2):
+                raise ZeroDivisionError
+
+        thread, raised = in_thread(fail)
+        with client.session() as session, pytest.raises(BarrierBroken), session.double_barrier("step", 2):
+            ended(thread)
+        assert [type(error) for error in raised] == [ZeroDivisionError]
+        assert node.keys_below(b"step/") == []
 
 
 def test_a_party_whose_session_is_lost_does_not_enter() -> None:

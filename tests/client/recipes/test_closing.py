@@ -131,7 +131,7 @@ def test_a_party_that_waits_for_the_others_gets_client_closed():
 
         thread, raised = in_thread(pass_barrier)
         with other.session() as session, session.double_barrier("b", 2):
-            wait_until(lambda: len(node.keys_below(b"b/")) == 2)
+            wait_until(lambda: node.keys_below(b"b/party/if-passed-"))
             client.close()
             ended(thread)
         assert [type(error) for error in raised] == [coord.ClientClosed]

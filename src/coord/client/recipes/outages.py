@@ -8,7 +8,7 @@ from typing import Final
 
 from coord import errors
 from coord.client.core.client_core import ClientCore
-from coord.client.core.retry import is_at_limit, is_outage
+from coord.client.core.retry import is_at_limit, is_full, is_outage
 from coord.client.program.log import LOG
 from coord.client.requests import Request
 from coord.client.steps import Answer, Pause, Steps, call
@@ -94,10 +94,13 @@ def raise_unless_transient(name: str, error: BaseException, before: BaseExceptio
     return error
 
 
-def read_with_retry(request: Request[Answer], check: Callable[[], None] = lambda: None) -> Steps[Answer]:
+def read_with_retry(
+    request: Request[Answer], check: Callable[[], None] = lambda: None, *, waits_for_space: bool = True
+) -> Steps[Answer]:
     """Send a request that is safe to repeat, and retry it through any outage or rate limit.
 
-    `check` is called before each attempt, and may raise to stop the retries.
+    `check` is called before each attempt, and may raise to stop the retries. Without `waits_for_space`, the refusal of
+    a full store or quota is raised.
     """
     while True:
         check()
@@ -106,6 +109,6 @@ def read_with_retry(request: Request[Answer], check: Callable[[], None] = lambda
         except (errors.Unavailable, errors.OutcomeUnknown, errors.DeadlineExceeded, errors.ConnectionFailed):
             continue
         except errors.ResourceExhausted as error:
-            if not is_outage(error):
+            if not is_outage(error) or (is_full(error) and not waits_for_space):
                 raise
         yield Pause(PAUSE_S)

@@ -18,15 +18,18 @@ from coord.mvcc.index.key_index import CREATE, LEASE
 from coord.mvcc.machine import StateMachine
 from coord.mvcc.sessions.leases import LockNote
 from coord.mvcc.sessions.lock_rules import is_user_agent
+from coord.mvcc.sessions.locks import PARTIES
 from coord.mvcc.sessions.owners import Deletion, OwnedName, Victim
 from coord.node.leases.losses import Losses
 from coord.node.locks.permits import allowed_by
-from coord.protocol.locks import prefix_of
+from coord.protocol.intervals import Interval
+from coord.protocol.locks import IF_BROKEN, IF_PASSED, prefix_of
 from coord.protocol.ops import Op
 from coord.protocol.requests import SHAPES
-from coord.types import host_of
+from coord.types import host_of, prefix_end
 
 KEYS_DELETED: Final = "client.keys.deleted"
+_VERDICTS: Final = tuple(PARTIES + one.rstrip(b"-") for one in (IF_PASSED, IF_BROKEN))
 
 
 class WritingClient(NamedTuple):
@@ -39,6 +42,12 @@ class WritingClient(NamedTuple):
     name: str
     user: str
     address: str
+
+
+def _is_verdict(deleted: Interval) -> bool:
+    """Return True for the range that a double barrier deletes at the end of each round, which is routine."""
+    start, end = deleted
+    return start.rstrip(b"0123456789-").endswith(_VERDICTS) and end == prefix_end(start)
 
 
 @define
@@ -100,6 +109,8 @@ class DeletionLines:
             return True
         if (revoked := deletion.revoked) is not None:
             return deletion.keys > len(revoked.owned) and not self._is_holder(writer, revoked)
+        if deletion.ranges and all(map(_is_verdict, deletion.ranges)):
+            return False
         # A range delete that removed only the client's own lock key is not logged, because some etcd clients release a
         # lock by deleting its key as a prefix.
         return bool(deletion.ranges) and not (deletion.keys == 1 and deletion.victims and not taken)

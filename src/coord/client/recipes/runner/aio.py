@@ -141,6 +141,27 @@ async def _call_all(driver: Driver, step: CallAll) -> list[Reply[Any] | CoordErr
 
 
 async def _await_change(driver: Driver, step: AwaitChange) -> None:
+    if step.or_else is None:
+        await _watch_once(driver, step)
+        return
+    errors: list[CoordError] = []
+
+    async def wait(one: AwaitChange) -> None:
+        try:
+            await _watch_once(driver, one)
+        except CoordError as error:
+            errors.append(error)  # the nursery would wrap the error in a group
+        either.cancel()
+
+    with driver.loop.scope() as either:
+        async with driver.loop.nursery() as nursery:
+            nursery.start_soon(wait, step)
+            nursery.start_soon(wait, step.or_else)
+    if errors:
+        raise errors[0]
+
+
+async def _watch_once(driver: Driver, step: AwaitChange) -> None:
     state = WatchState(0, step.key, step.range_end, step.since, no_put=step.only_deletes)
     subscription = Subscription(state)
     # If the watch cannot be created, or its start revision is compacted, just return. The recipe reads again after

@@ -13,7 +13,7 @@ from coord.client.clock import Clock
 from coord.client.driver import Driver
 from coord.client.program.arguments import checked
 from coord.client.recipes.locks.barrier.aio import DoubleBarrier
-from coord.client.recipes.locks.barrier.steps import party_of
+from coord.client.recipes.locks.barrier.party import party_of
 from coord.client.recipes.locks.election.aio import Leadership
 from coord.client.recipes.locks.lease.aio import LeaseHolder
 from coord.client.recipes.locks.lease.keepalive import KeepAlive
@@ -114,8 +114,9 @@ class Session(SessionLocks[LockContext[Lock]], LeaseHolder):
         Entering waits until `parties` sessions have arrived. The end of the block waits until all of them have reached
         it. Further sessions form the next round. All must pass the same number.
 
-        A party whose block raises leaves at once, without waiting. One that crashes leaves when its lease expires.
-        Entering raises `SessionLost` if the session is lost; a loss inside the block does not end the block.
+        A party whose block raises leaves at once, without waiting. One that crashes leaves when its lease expires. In
+        both cases the others get `BarrierBroken` at the end of their blocks. A party whose own session ends gets
+        `SessionLost`, while it enters or at the end of its block; the loss does not interrupt the block.
         """
         return DoubleBarrier(self, party_of(self.lease_deadline, name, parties))
 

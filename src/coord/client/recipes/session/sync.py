@@ -27,7 +27,7 @@ from coord.client.recipes.workers.once.sync import BlockingRun
 from coord.client.txn import Key
 
 if TYPE_CHECKING:
-    from coord.client.recipes.locks.barrier import steps as barrier_steps
+    from coord.client.recipes.locks.barrier import party as barrier_party
     from coord.client.recipes.locks.barrier import sync as barrier_sync
     from coord.client.recipes.views.registration import checks as registration_checks
     from coord.client.recipes.views.registration import steps as registration_steps
@@ -38,7 +38,7 @@ if TYPE_CHECKING:
     from coord.client.recipes.workers.work import kinds as work_kinds
     from coord.client.recipes.workers.work import sync as work_sync
 else:
-    barrier_steps = LazyModule("coord.client.recipes.locks.barrier.steps")
+    barrier_party = LazyModule("coord.client.recipes.locks.barrier.party")
     barrier_sync = LazyModule("coord.client.recipes.locks.barrier.sync")
     once_steps = LazyModule("coord.client.recipes.workers.once.steps")
     partitions_steps = LazyModule("coord.client.recipes.workers.partitions.steps")
@@ -86,10 +86,11 @@ class BlockingSession(SessionLocks[AcquirableLock[BlockingLock]], BlockingLeaseH
         Entering waits until `parties` sessions have arrived. The end of the block waits until all of them have reached
         it. Further sessions form the next round. All must pass the same number.
 
-        A party whose block raises leaves at once, without waiting. One that crashes leaves when its lease expires.
-        Entering raises `SessionLost` if the session is lost; a loss inside the block does not end the block.
+        A party whose block raises leaves at once, without waiting. One that crashes leaves when its lease expires. In
+        both cases the others get `BarrierBroken` at the end of their blocks. A party whose own session ends gets
+        `SessionLost`, while it enters or at the end of its block; the loss does not interrupt the block.
         """
-        return barrier_sync.BlockingDoubleBarrier(self, barrier_steps.party_of(self.lease_deadline, name, parties))
+        return barrier_sync.BlockingDoubleBarrier(self, barrier_party.party_of(self.lease_deadline, name, parties))
 
     # -- elections
 

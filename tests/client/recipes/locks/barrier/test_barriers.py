@@ -3,18 +3,21 @@
 from __future__ import annotations
 
 import json
+from contextlib import suppress
 from random import Random
 from typing import Any
 
 import pytest
 import trio
 
+from coord.client import requests
 from coord.client.client import Client
-from coord.client.recipes.locks.barrier.steps import Party, party_of
+from coord.client.recipes.locks.barrier.party import Party, party_of
 from coord.client.recipes.locks.lease.deadline import LeaseDeadline
 from coord.client.recipes.session.aio import Session
-from coord.client.steps import CallCluster
-from coord.errors import SessionLost
+from coord.client.steps import CallCluster, Steps, ask_once
+from coord.errors import BarrierBroken, ResourceExhausted, SessionLost, no_space
+from coord.mvcc.writes.admission import grows
 from coord.protocol.ops import Op
 from coord.types import LeaseId
 from tests.client.recipes.async_rig import ONE, run_scenario
@@ -129,14 +132,15 @@ def test_extra_parties_form_the_next_round() -> None:
     run_scenario(scenario)
 
 
-def test_a_party_that_fails_blocks_no_other() -> None:
+def test_a_party_that_fails_blocks_no_other_and_breaks_the_barrier() -> None:
     async def scenario(node: MachineNode, network: Network, opened: list[Client]) -> None:
         left: list[str] = []
 
         async def stay(name: str) -> None:
             async with opened[0].session() as session:
-                async with session.double_barrier(NAME, 3):
-                    await trio.sleep(1)
+                with pytest.raises(BarrierBroken, match="double barrier 'step-1' is broken"):
+                    async with session.double_barrier(NAME, 3):
+                        await trio.sleep(1)
                 left.append(name)
 
         failed_at: list[float] = []
@@ -154,6 +158,10 @@ def test_a_party_that_fails_blocks_no_other() -> None:
                 await trio.sleep(10)
 
         async def crash_inside() -> None:
+            with pytest.raises(SessionLost):
+                await lose_session()
+
+        async def lose_session() -> None:
             async with opened[1].session() as session, session.double_barrier(NAME, 3):
                 node.expire(session.lease)
                 await trio.sleep(0.5)
@@ -236,8 +244,9 @@ def test_cancelling_at_any_step_leaves_nothing(steps: int) -> None:
         async def take_part(seconds: float) -> None:
             async with opened[0].session() as session:
                 for _ in range(2):
-                    async with session.double_barrier(NAME, 2):
-                        await trio.sleep(seconds)
+                    with suppress(BarrierBroken):
+                        async with session.double_barrier(NAME, 2):
+                            await trio.sleep(seconds)
 
         async with trio.open_nursery() as others:
             others.start_soon(take_part, 0)
@@ -287,13 +296,13 @@ def test_a_round_that_is_written_late_does_not_end_another() -> None:
     node.guarded(None, late.code, late.arguments)
     first.go_on()
     assert first.is_done
-    RecipeStepper(node, one.leave()).go_on()
-    waiting = RecipeStepper(node, one.await_others())
+    waiting = RecipeStepper(node, one.finish())
     waiting.go_on()
     assert not waiting.is_done, "the third is inside"
     RecipeStepper(node, three.leave()).go_on()
     waiting.go_on()
-    assert waiting.is_done
+    assert isinstance(waiting.error, BarrierBroken)
+    RecipeStepper(node, one.leave()).go_on()
     assert node.rig.keys() == []
 
 
@@ -333,20 +342,126 @@ def test_in_every_order_no_party_enters_alone_or_waits_forever(seed: int) -> Non
             assert inside <= {gathered[number]}
             stages[number] = "inside"
         elif stages[number] == "inside":
-            steppers[number] = RecipeStepper(node, parties[number].leave())
-            stages[number] = "leaving"
-        elif stages[number] == "leaving":
-            steppers[number] = RecipeStepper(node, parties[number].await_others())
+            steppers[number] = RecipeStepper(node, parties[number].finish())
             stages[number] = "waiting"
+        elif stages[number] == "leaving":
+            stages[number] = "out"
         else:
             others = [other for other, of in gathered.items() if of == gathered[number]]
             assert all(stages[other] in ("leaving", "waiting", "out") for other in others)
             assert len(others) == size
-            stages[number] = "out"
+            steppers[number] = RecipeStepper(node, parties[number].leave())
+            stages[number] = "leaving"
     assert set(stages.values()) == {"out"}
     if crowd == size:
         assert begun == 1, "one of them says that they are complete, not all at once"
     assert node.rig.keys() == []
+
+
+def live(node: MachineNode, party: Party, fate: str, finished: set[bytes], told: dict[Party, bool]) -> Steps[None]:
+    """Pass the barrier. A party of 1.0 has an empty key, and leaves as one that fails does."""
+    if fate == "is of 1.0":
+        node.guarded(None, Op.PUT, [party.key, b"", party.lease_deadline.lease])
+    yield from party.enter()
+    if fate in ("finishes", "is of 1.0", "dies waiting", "is cancelled waiting"):
+        finished.add(party.key)
+    if fate == "finishes":
+        told[party] = True
+        with suppress(BarrierBroken):
+            yield from party.finish()
+            told[party] = False
+    elif fate.endswith("waiting"):
+        steps = party.finish()
+        report = next(steps)
+        if fate == "dies waiting":
+            yield report
+        yield from ask_once(requests.range_(b"a moment", {}, 0))
+    if fate.startswith("dies"):
+        node.expire(party.lease_deadline.lease)
+    else:
+        yield from party.leave()
+
+
+@pytest.mark.parametrize("seed", range(60))
+def test_in_every_order_all_are_told_exactly_if_one_has_not_finished(seed: int) -> None:
+    """Some parties are so slow that later rounds pass meanwhile. Without parties of 1.0, no history is needed."""
+    randomness = Random(seed)
+    node = MachineNode()
+    size = randomness.choice([2, 3, 5])
+    fates = [*6 * ["finishes"], "fails", "dies", "dies waiting", "is cancelled waiting", *seed % 2 * 3 * ["is of 1.0"]]
+    finished: set[bytes] = set()
+    told: dict[Party, bool] = {}
+    speeds = {}
+    for number in range(3 * size):
+        steps = live(node, a_party(node, number, size), randomness.choice(fates), finished, told)
+        speeds[RecipeStepper(node, steps)] = randomness.choice([1, 30])
+    while able := [one for one in speeds if not (one.is_done or one.is_blocked)]:
+        randomness.choices(able, [speeds[one] for one in able])[0].go()
+        if not seed % 2 and randomness.random() < 0.1:
+            node.rig.write(Op.COMPACT, node.rig.machine.revision)
+    assert [(one.is_done, one.error) for one in speeds] == 3 * size * [(True, None)]
+    assert told == {party: not finished.issuperset(party._gathered) for party in told}
+    last = RecipeStepper(node, live(node, a_party(node, 99, 1), "finishes", finished, told))
+    last.go_on()
+    assert node.rig.keys() == [], "the next use removes what the dead have left"
+
+
+@pytest.mark.parametrize("order", ["oldest first", "newest first", "shuffled"])
+@pytest.mark.parametrize("last_fate", ["finishes", "dies"])
+def test_a_party_makes_no_more_requests_in_a_crowd(order: str, last_fate: str) -> None:
+    def requests_of_each(size: int) -> float:
+        node = MachineNode()
+        parties = [a_party(node, number, size) for number in range(size)]
+        told: dict[Party, bool] = {}
+        steppers: list[RecipeStepper] = []
+
+        def run_alone(steps: Steps[None]) -> None:
+            steppers.append(RecipeStepper(node, steps))
+            while able := [one for one in steppers if not (one.is_done or one.is_blocked)]:
+                for one in able:
+                    one.go_on()
+
+        def end(party: Party) -> Steps[None]:
+            told[party] = True
+            with suppress(BarrierBroken):
+                yield from party.finish()
+                told[party] = False
+            yield from party.leave()
+
+        for party in parties:
+            run_alone(party.enter())
+        if order != "oldest first":
+            parties.reverse() if order == "newest first" else Random(1).shuffle(parties)
+        if last_fate == "dies":
+            dead = parties.pop()
+        for party in parties:
+            run_alone(end(party))
+        if last_fate == "dies":
+            node.expire(dead.lease_deadline.lease)
+            run_alone(ask_once(requests.range_(b"a moment", {}, 0)))
+        assert told == dict.fromkeys(parties, last_fate == "dies")
+        assert node.rig.keys() == []
+        return sum(len(one.asked) for one in steppers) / size
+
+    assert requests_of_each(32) <= 7.5
+
+
+def test_a_party_in_a_full_store_keeps_no_other_waiting() -> None:
+    async def scenario(node: MachineNode, network: Network, opened: list[Client]) -> None:
+        guarded = node.guarded
+
+        def refuse_growth(guard: Any, op: int, arguments: list[Any]) -> Any:
+            if grows(op, arguments):
+                raise no_space()
+            return guarded(guard, op, arguments)
+
+        async with opened[0].session() as session:
+            with pytest.raises(ResourceExhausted):
+                async with session.double_barrier(NAME, 1):
+                    node.guarded = refuse_growth
+            assert node.rig.keys() == []
+
+    run_scenario(scenario)
 
 
 def test_no_party_enters_with_an_expired_lease() -> None:

@@ -8,7 +8,7 @@ from types import TracebackType
 from coord.client.driver import Driver
 from coord.client.program.misuse import refuse_truth
 from coord.client.recipes.locks.barrier import steps
-from coord.client.recipes.locks.barrier.steps import Party
+from coord.client.recipes.locks.barrier.party import Party
 from coord.client.recipes.locks.lease.aio import LeaseHolder
 from coord.client.recipes.runner.aio import run
 from coord.client.txn import Key, integer, key_bytes, value_bytes
@@ -59,6 +59,7 @@ class DoubleBarrier(AbstractAsyncContextManager["DoubleBarrier"]):
         self._thread = thread
         self._session = session
         self._party = party
+        self._is_inside = False
         self._scope = session.driver.loop.scope()
 
     def __bool__(self) -> bool:
@@ -85,15 +86,21 @@ class DoubleBarrier(AbstractAsyncContextManager["DoubleBarrier"]):
             session.dependents.pop(self)
             if not has_entered:
                 await session.leave(party)
+        self._is_inside = True
         return self
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        await self._session.leave(self._party)
-        if kind is None:
+        if not self._is_inside:
+            return
+        self._is_inside = False
+        try:
             # Only a party whose block succeeded waits for the others to finish. After an exception, it leaves at once.
-            await run(self._session.driver, self._party.await_others())
+            if kind is None:
+                await run(self._session.driver, self._party.finish())
+        finally:
+            await self._session.leave(self._party)
 
     def end(self, why: str) -> None:
         """Stop waiting, because the session is lost. A party that has entered is not affected."""

@@ -10,7 +10,7 @@ from coord.client.clock import ends_at
 from coord.client.program.misuse import refuse_truth
 from coord.client.recipes.locks.barrier import steps
 from coord.client.recipes.locks.barrier.aio import DoubleBarrier
-from coord.client.recipes.locks.barrier.steps import Party
+from coord.client.recipes.locks.barrier.party import Party
 from coord.client.recipes.locks.lease.sync import BlockingLeaseHolder
 from coord.client.recipes.runner.bridge import Bridged, Entered, run_steps, wait_then_ask
 from coord.client.sync import threads
