@@ -16,6 +16,7 @@ BEGUN = f"until coord get --prefix '' --keys-only | grep -qE '/{KEY}$'; do sleep
 PRINTED = (
     # The output of each block, in the order of the page.
     r"one host at a time\n",
+    r"the dump\n",
     rf"key jobs/nightly/{KEY}, token \d+\nexit status 3\n",
     r"SUCCESS\n\nOK\n",
     r"somebody has it\n"
