@@ -8,6 +8,7 @@ from simulators.mutants.hunt import Mutant, Patch, SeedResult
 
 SEEDS_MAX: Final = 3
 _RECONNECT: Final = "client.connection.reconnect"
+_BALLAST: Final = "client.connection.ballast"
 _ANNOUNCER: Final = "node.clients.leader_announcer"
 _READINESS: Final = "node.reads.readiness"
 
@@ -19,7 +20,7 @@ def _mutant(name: str, scenario: str, module: str, old: str, new: str, rule: str
 MUTANTS: Final = (
     _mutant(
         "keep isolation secret",
-        "holders_use_a_balancer",
+        "holders_use_a_balancer_random",
         _ANNOUNCER,
         "if self.reader.readiness.is_isolated != self.is_isolated:",
         "if False:",
@@ -85,7 +86,7 @@ MUTANTS: Final = (
         "dial ever faster as a lease runs out",
         "a_holder_finds_no_leader",
         _RECONNECT,
-        "if rotation.isolated_in_row < _ISOLATED_CAPPED_MAX:",
+        "if pauses < _ISOLATED_CAPPED_MAX:",
         "if True:",
     ),
     _mutant(
@@ -110,6 +111,55 @@ MUTANTS: Final = (
         "call.is_write_or_renewal and not self._has_hope():",
         "False:",
         rule="S19",
+    ),
+    _mutant(
+        "close each dial that finds an isolated member",
+        "holders_use_a_balancer_fewest",
+        _BALLAST,
+        "self.links.append(link)",
+        "link.abort()",
+    ),
+    _mutant(
+        "leave the last client without help",
+        "the_last_client_has_no_room_for_ballast",
+        _RECONNECT,
+        "self.nursery.start_soon(self._help_others, connection.endpoint)",
+        "pass",
+    ),
+    _mutant(
+        "dial only once for each refusal of a read",
+        "programs_have_no_session",
+        "client.core.calls",
+        " or call.refusal is not None for",
+        " for",
+    ),
+    _mutant(
+        "add ballast in each search",
+        "ballast_is_bounded_and_ends_with_the_isolation",
+        _BALLAST,
+        "if len(self.links) == BALLAST_MAX:",
+        "if False:",
+    ),
+    _mutant(
+        "hold ballast after the isolation",
+        "ballast_is_bounded_and_ends_with_the_isolation",
+        _BALLAST,
+        "while not any(map(_ends_isolation, messages)):",
+        "while True:",
+    ),
+    _mutant(
+        "hold ballast at a full member",
+        "a_full_member_gets_its_room_back",
+        _RECONNECT,
+        "self._ballast.drop()",
+        "pass",
+    ),
+    _mutant(
+        "hold ballast without a balancer",
+        "a_client_knows_the_members",
+        _RECONNECT,
+        "BALLAST_MAX if self.driver.core.rotation.may_have_balancer else 0",
+        "BALLAST_MAX",
     ),
 )
 

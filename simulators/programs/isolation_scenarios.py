@@ -5,6 +5,7 @@ Each scenario asserts that its rule holds.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from functools import partial
@@ -14,6 +15,7 @@ from typing import Any, Final
 import trio
 
 from coord.client.client import Client
+from coord.client.connection.ballast import BALLAST_MAX
 from coord.codec import decode
 from coord.errors import ApiError, OutcomeUnknown, Unavailable
 from coord.protocol import client_protocol
@@ -22,10 +24,10 @@ from coord.testing.cluster import Cluster
 from coord.testing.deterministic import fork
 from coord.testing.programs import OUTSIDE
 from coord.testing.sim.node import client_url
-from coord.transport.link import CLIENT_PING_TIMEOUTS
+from coord.transport.link import CLIENT_PING_TIMEOUTS, CLOSE_TRY_LATER
 from simulators.nodes.scenarios import Scenario, others
 from simulators.nodes.slow_disk_scenarios import writing
-from simulators.programs.balancer import Balancer
+from simulators.programs.balancer import Balancer, Policy
 
 _TTL_S: Final = 10
 _NOTICED_S: Final = 4.0
@@ -34,6 +36,12 @@ _NOTICED_S: Final = 4.0
 
 def _balancer(cluster: Cluster, *picks: str) -> Balancer:
     return Balancer(cluster, fork(cluster.randomness), list(picks))
+
+
+def _counting_balancer(cluster: Cluster, victim: str, *, at_victim: int, elsewhere: int) -> Balancer:
+    """Return a balancer that picks the member with the fewest connections, after `at_victim` dials to `victim`."""
+    bystanders = Counter({name: elsewhere for name in cluster.names if name != victim})
+    return Balancer(cluster, fork(cluster.randomness), [victim] * at_victim, Policy.FEWEST, bystanders)
 
 
 def _isolate(cluster: Cluster, *names: str) -> None:
@@ -47,23 +55,124 @@ async def _keeping_a_lock(client: Client, name: str = "l") -> AsyncIterator[None
         assert not lock.is_lost, "a lock was lost although a quorum served"
 
 
-async def holders_use_a_balancer(cluster: Cluster) -> None:
-    """All holders begin at the member that is then cut off, and a third of their dials reach that member again."""
+async def holders_use_a_balancer(cluster: Cluster, policy: Policy) -> None:
+    """Each member has twelve programs. Those at the member that is then cut off keep their locks."""
     await cluster.leader()
     victim = cluster.randomness.choice(cluster.names)
+    balancer = _counting_balancer(cluster, victim, at_victim=12, elsewhere=12)
+    balancer.policy = policy
     async with AsyncExitStack() as stack:
         for number in range(12):
-            client = await stack.enter_async_context(_balancer(cluster, victim).client())
+            client = await stack.enter_async_context(balancer.client())
             await stack.enter_async_context(_keeping_a_lock(client, f"l{number}"))
             await cluster.advance(0.3)
         _isolate(cluster, victim)
-        await cluster.advance(1.5 * _TTL_S)
+        await cluster.advance(_TTL_S)
+    assert not balancer.connections()[victim], "a closed client has left a connection open"
+
+
+async def programs_have_no_session(cluster: Cluster) -> None:
+    """The isolated member has the fewest connections. One program after another still gets through."""
+    await cluster.leader()
+    victim = cluster.names[0]
+    balancer = _counting_balancer(cluster, victim, at_victim=12, elsewhere=12 + BALLAST_MAX - 1)
+    async with AsyncExitStack() as stack:
+        clients = [await stack.enter_async_context(balancer.client()) for _ in range(12)]
+        for client in clients:
+            await client.put("k", b"")
+        _isolate(cluster, victim)
+        await cluster.advance(_NOTICED_S)
+        for reader, writer, watcher in zip(clients[::3], clients[1::3], clients[2::3], strict=True):
+            await reader.get("k")
+            await writer.put("k", b"")
+            async with watcher.watch("k"):
+                pass
+
+
+async def a_command_knows_two_balancers(cluster: Cluster) -> None:
+    """Several endpoints are no help if all of them lead to the isolated member. The client begins during the cut."""
+    await cluster.leader()
+    victim = cluster.names[0]
+    _isolate(cluster, victim)
+    await cluster.advance(_NOTICED_S)
+    async with _counting_balancer(cluster, victim, at_victim=0, elsewhere=BALLAST_MAX).client("one,two") as client:
+        await client.put("k", b"")
+
+
+async def the_last_client_has_no_room_for_ballast(cluster: Cluster) -> None:
+    """With all its ballast, a client is still one connection short. A client that has left adds that one."""
+    await cluster.leader()
+    victim, healthy, _ = cluster.names
+    balancer = _counting_balancer(cluster, victim, at_victim=2, elsewhere=2 + BALLAST_MAX)
+    async with balancer.client() as lucky, balancer.client() as unlucky:
+        await lucky.put("k", b"")
+        await unlucky.put("k", b"")
+        _isolate(cluster, victim)
+        await cluster.advance(_NOTICED_S)
+        balancer.picks.append(healthy)
+        await lucky.put("k", b"")
+        await unlucky.put("k", b"", timeout=10)
+
+
+async def ballast_is_bounded_and_ends_with_the_isolation(cluster: Cluster) -> None:
+    """One member stays isolated, so its ballast is still open when the quorum is lost too."""
+    leader, victim, _ = await others(cluster)
+    balancer = _balancer(cluster, *[victim] * (1 + BALLAST_MAX), *[leader] * 100)
+    async with balancer.client() as client:
+        await client.put("k", b"")
+        _isolate(cluster, victim)
+        await cluster.advance(_NOTICED_S)
+        await client.put("k", b"")
+        await cluster.advance(30)
+        assert balancer.connections() == {victim: 1 + BALLAST_MAX, leader: 1}
+        cluster.partition()
+        await cluster.advance(_NOTICED_S)
+        with suppress(Unavailable):
+            await client.put("k", b"", timeout=20)
+        assert balancer.connections().total() == 2 + BALLAST_MAX
+        cluster.heal()
+        await cluster.advance(10)
+        assert balancer.connections().total() == 2
+
+
+async def a_full_member_gets_its_room_back(cluster: Cluster) -> None:
+    """A client that is refused for lack of room closes its ballast, and takes no more in that search."""
+    _, victim, _ = await others(cluster)
+    balancer = _balancer(cluster, *[victim] * 100)
+    async with balancer.client() as client, client.session(60):
+        cluster.partition()
+        while balancer.connections().total() <= BALLAST_MAX:
+            await cluster.advance(0.1)
+        await cluster.advance(0.1)
+        # A port that the node does not serve stands in for the full node.
+        own_port = cluster.network.ports[client_url(victim)]
+        refused = await cluster.network.listen(victim, client_url(victim)).accept()
+        refused.close(CLOSE_TRY_LATER, "too many connections")
+        cluster.network.ports[client_url(victim)] = own_port
+        await cluster.advance(10)
+        assert balancer.connections().total() == 1
+        cluster.heal()
+
+
+async def a_client_knows_the_members(cluster: Cluster) -> None:
+    """A client whose endpoints lead to different members has no balancer to move, so it holds no ballast."""
+    await cluster.leader()
+    async with cluster.client() as client:
+        await client.put("k", b"")
+        await cluster.advance(5)
+        cluster.partition()
+        await cluster.advance(_NOTICED_S)
+        dialed = cluster.network.dialed
+        with suppress(Unavailable):
+            await client.put("k", b"")
+        assert cluster.network.dialed > dialed
+        assert not client._driver.ballast
 
 
 async def a_member_only_hears(cluster: Cluster) -> None:
-    """The member still knows its leader, and a holder is unlucky four times. The holder logs in at each connection."""
+    """The member still knows its leader, and a holder is unlucky seven times. The holder logs in at each connection."""
     leader, victim, other = await others(cluster)
-    balancer = _balancer(cluster, *[victim] * 5, leader)
+    balancer = _balancer(cluster, *[victim] * 8, leader)
     async with balancer.client(user="u", password="p") as client, _keeping_a_lock(client):
         cluster.cut(victim, leader)
         cluster.cut(victim, other)
@@ -175,7 +284,7 @@ async def no_member_has_a_leader(cluster: Cluster) -> None:
         count = len(balancer.dialed_at)
         await cluster.advance(30)
         assert len(balancer.dialed_at) == count, "an idle client goes on dialing"
-        assert 6 <= count <= 14
+        assert 9 <= count <= 17
         assert await client.get("k", serializable=True) is not None
         assert client._core.counters.connections == 1
         cluster.heal()
@@ -183,13 +292,13 @@ async def no_member_has_a_leader(cluster: Cluster) -> None:
 
 
 async def a_holder_finds_no_leader(cluster: Cluster) -> None:
-    """A holder dials seven times for its lease, and does not dial ever faster as the lease runs out."""
+    """A holder dials ten times for its lease, and does not dial ever faster as the lease runs out."""
     await cluster.leader()
     balancer = _balancer(cluster)
     async with balancer.client() as client, client.session(_TTL_S):
         cluster.partition()
         await cluster.advance(0.9 * _TTL_S)
-        assert len(balancer.dialed_at) == 1 + 7
+        assert len(balancer.dialed_at) == 1 + 10
         cluster.heal()
 
 
@@ -226,7 +335,12 @@ async def the_quorum_was_lost_long_before(cluster: Cluster) -> None:
 ISOLATION_SCENARIOS: Final[dict[str, Scenario]] = {
     scenario.__name__: scenario
     for scenario in (
-        holders_use_a_balancer,
+        programs_have_no_session,
+        a_command_knows_two_balancers,
+        the_last_client_has_no_room_for_ballast,
+        ballast_is_bounded_and_ends_with_the_isolation,
+        a_full_member_gets_its_room_back,
+        a_client_knows_the_members,
         a_member_only_hears,
         all_links_are_slow,
         the_healthy_member_is_far,
@@ -239,4 +353,4 @@ ISOLATION_SCENARIOS: Final[dict[str, Scenario]] = {
         an_idle_client_has_a_standby,
         the_quorum_was_lost_long_before,
     )
-}
+} | {f"holders_use_a_balancer_{one.name.lower()}": partial(holders_use_a_balancer, policy=one) for one in Policy}

@@ -39,7 +39,7 @@ from simulators.nodes.clients import World
 from simulators.nodes.convergence import check_end, converge, until_converged
 from simulators.nodes.faults import FAULTS, Fault, Nemesis
 from simulators.nodes.operator_faults import CHANGES
-from simulators.programs.balancer import Balancer
+from simulators.programs.balancer import Balancer, Policy
 from simulators.programs.beliefs import Observer
 from simulators.programs.link_faults import LINK_FAULTS
 from simulators.programs.lock_callers import CALLS, call_locks
@@ -101,7 +101,7 @@ class Plan:
     """0 means one fault at a time, with a TTL between two."""
     options: dict[str, Any]
     has_balancer: bool = False
-    """The programs know only a balancer that picks at random. Bad luck may then cost a session with a short TTL."""
+    """The programs know only a balancer, of any policy. Bad luck may then cost a session with a short TTL."""
 
     @staticmethod
     def of(seed: int) -> Plan:
@@ -170,7 +170,7 @@ async def _play(report: Report, trace: Trace) -> None:
             forgets_clients=plan.options["client_records_max"] == 2,
         )
         nemesis = Nemesis(cluster, fork(randomness), {name: ALL_FAULTS[name] for name in plan.faults}, faults_end_at)
-        balancer = Balancer(cluster, random.Random(plan.seed))
+        balancer = Balancer(cluster, random.Random(plan.seed), policy=list(Policy)[plan.seed % len(Policy)])
         connect = partial(balancer.client if plan.has_balancer else cluster.client, timeout=4.0)
         async with trio.open_nursery() as nursery:
             for index in range(plan.programs):

@@ -57,7 +57,7 @@ QUICK = {
         "delete the owner's key for a call that was given up",
         "let a watch outlive its permission",
     ),
-    "simulators.mutants.isolation": ("keep isolation secret",),
+    "simulators.mutants.isolation": ("keep isolation secret", "close each dial that finds an isolated member"),
     "simulators.mutants.progress": ("be ready by a round that is not applied",),
     "simulators.mutants.slow_disks": ("hand over after one slow write", "begin a new term while votes are synced"),
     "simulators.mutants.jobs": ("delete an item after an error",),

@@ -103,3 +103,14 @@ def test_a_slow_node_gets_one_password(monkeypatch: pytest.MonkeyPatch) -> None:
 
     monkeypatch.setattr("coord.client.connection.reconnect.Reconnector._log_in", log_in)
     run(test)
+
+
+def test_ballast_is_among_the_sockets_that_a_forked_child_closes() -> None:
+    async def test(nursery: trio.Nursery) -> None:
+        async with Balancer(nursery).client() as client:
+            link = MemoryWire().client
+            client._driver.ballast.append(link)
+            client._driver.abort_links()
+            assert link.closed is not None
+
+    run(test)

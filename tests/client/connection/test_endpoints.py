@@ -159,3 +159,15 @@ def test_without_an_argument_the_environment_names_the_endpoints(monkeypatch: py
     monkeypatch.setenv("COORD_ENDPOINTS", "n1:x")
     with pytest.raises(ValueError, match=r"COORD_ENDPOINTS: .*n1:x"):
         coord.connect()
+
+
+def test_endpoints_may_be_balancers_unless_each_keeps_to_a_member_of_its_own() -> None:
+    one, two = endpoints = parse_endpoints("one,two")
+    rotation = Rotation(endpoints, Random(1))
+    rotation.reached(one, 7)
+    assert rotation.may_have_balancer
+    rotation.reached(two, 8)
+    rotation.note_member(one, 7)
+    assert not rotation.may_have_balancer
+    rotation.note_member(one, 9)
+    assert rotation.may_have_balancer
