@@ -15,7 +15,7 @@ import coord
 from coord.client.client import Client
 from coord.client.core.retry import is_outage
 from coord.client.fence import KeyFence
-from coord.errors import ApiError, Code, InvalidArgument, PermissionDenied, SequenceClosed, Unavailable
+from coord.errors import ApiError, Code, InvalidArgument, OutcomeUnknown, PermissionDenied, SequenceClosed, Unavailable
 from coord.limits import CLIENT_WINDOW, USER_WAIT_S_MAX, USER_WAITING_MAX
 from coord.mvcc.auth.store import Login
 from coord.node.clients.limiter import VERSION_BYTES, Account, _Request, written_bytes
@@ -295,7 +295,7 @@ def test_a_member_that_lags_refuses_no_release_for_a_limit(lag_s: float, is_revo
         release = (Op.LEASE_REVOKE, [lease]) if is_revoke else (Op.DELETE_RANGE, [b"lock"])
 
         async def delete_nothing(_: int) -> None:
-            with suppress(Unavailable):
+            with suppress(Unavailable, OutcomeUnknown):
                 await ann.write(Op.DELETE_RANGE, [b"absent"])
 
         async with flood(40, delete_nothing):
