@@ -87,8 +87,8 @@ class CaState:
     def text(self) -> str:
         """Return the contents of the CA's key file.
 
-        The file holds the whole state, so that a single write changes the state atomically. Release 0.4 reads only the
-        first key in the file, so the signing key comes first.
+        The file holds the whole state, so that a single write changes the state atomically. The signing key comes
+        first, which is the order that `parse_ca_state` expects of every stored file.
         """
         head = f"# coord CA, step {self.step}{', cross-signed' if self.cross else ''}\n"
         return "".join((head, *reversed(self.keys), *self.certificates, self.cross))

@@ -11,5 +11,5 @@ MARKER: Final = b"~coord-"
 """The text that every marker key contains. The tilde sorts after all other keys that a queue or a job stores, so a tool
 that copies keys in order copies the marker last."""
 JOB_INDEX: Final = b"once/"
-"""Release 0.4 finds a job only through an empty-valued key below this prefix. A user whose permissions are limited to a
-prefix of its own cannot write that key."""
+"""Earlier releases stored an empty-valued key below this prefix for each job. A job that only release 0.4 has run has
+no marker, so that key is the only way to find the job."""

@@ -8,7 +8,7 @@ KEEP: Final = -1
 """In a request that changes a user's limits, this value leaves a limit unchanged."""
 LIMIT_MAX: Final = 1 << 40
 REFUSAL_START: Final = "coord: too many requests: user "
-"""Clients since 0.6 recognize the refusal for a per-user limit by these words, so they must never change."""
+"""Released clients recognize the refusal for a per-user limit by these words, so they must never change."""
 
 
 class Limits(NamedTuple):

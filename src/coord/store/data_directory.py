@@ -311,8 +311,7 @@ class DataDirectory:
     def authors(self) -> Path:
         """The path of the record of who wrote each revision.
 
-        It is inside the store's folder, so that older releases, which do not know it, move or remove it along with the
-        store.
+        It is inside the store's folder, so that the record is moved or removed along with the store.
         """
         return self.store / _AUTHORS
 

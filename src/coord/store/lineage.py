@@ -49,7 +49,7 @@ class Lineage:
     directory."""
     restored_ms: int = 0
     """The Unix time at which this member saw its cluster start from old data, or resume in place of another cluster.
-    Release 0.6 drops this field when it rewrites the file."""
+    A file that release 0.6 wrote lacks this field."""
     restored_floor: int = 0
     """If this cluster took over again from another cluster, the minimum revision that it had to reach first, so that
     fencing tokens never fall. Otherwise 0."""

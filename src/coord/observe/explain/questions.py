@@ -24,10 +24,10 @@ filtered."""
 ABOUT_LEASES: Final = (*EXPIRIES, REVOKED, AUDITED, REPORTED)
 """The events that report why a lease has ended."""
 LATER_CHANGE: Final = "The logs have only some of the writes, so a later change may be missing."
-"""Must not be reworded: `coord explain` since 0.9 compares it with the sentences that a node sends."""
+"""Must not be reworded: `coord explain` compares it with the sentences that a node sends."""
 _NO_LINE_TELLS: Final = "No line tells how that {} was lost"
-"""Must not be reworded: `coord explain` since 0.9 drops a node's sentence that begins with these words, if the store's
-history has the answer."""
+"""Must not be reworded: `coord explain` drops a node's sentence that begins with these words, if the store's history
+has the answer."""
 _SHORT_STALL_S: Final = 2.0
 _LEASE_DIGITS_MIN: Final = 12
 """If the name in a question ends with a lease id of at least this many hex digits, it is taken to be that lease id with

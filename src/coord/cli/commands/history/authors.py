@@ -10,7 +10,7 @@ from attrs import asdict
 from coord.client.admin.authors import Author
 from coord.client.admin.writes import AuthorSearch
 from coord.client.sync.client import BlockingClient
-from coord.client.sync.for_commands import find_authors
+from coord.client.sync.for_commands import run_steps
 from coord.helpers.printable import printable
 
 
@@ -30,7 +30,7 @@ class Authors:
     def load(self, writes: Sequence[tuple[bytes, int]]) -> None:
         """Look up the authors of the next page of `writes`, each given as a key and a revision."""
         if self._is_wanted:
-            self._known = find_authors(self._client, self._search, writes)
+            self._known = run_steps(self._client, self._search.find(writes))
             self._has_unknown |= len(self._known) < len(writes)
 
     def text(self, revision: int) -> str:
