@@ -6,6 +6,7 @@ from contextlib import nullcontext
 import pytest
 
 from coord.errors import FailedPrecondition, PermissionDenied, Unavailable
+from coord.node.membership.conf_change import unhealthy
 from coord.tools.errors import CommandError, NotYetError
 from coord.tools.kubernetes.jobs import Job
 from tests.cli.runners import clean_environ, run_here
@@ -180,7 +181,7 @@ def test_other_storage_is_refused_before_a_member_is_removed(site) -> None:
 
 def test_a_job_gives_no_advice_for_hosts(site) -> None:
     site.install()
-    site.cluster.errors = [Unavailable("locks-0 cannot be reached; remove a dead member before adding another")]
+    site.cluster.errors = [unhealthy("locks-0 cannot be reached; remove a dead member before adding another")]
     with pytest.raises(CommandError, match="reached; run 'kubectl -n infra get pods'"):
         site.job(size=5).finish()
 

@@ -18,7 +18,6 @@ from attrs import evolve, frozen
 from coord.client.core.retry import is_outage
 from coord.errors import ConnectionFailed, CoordError, FailedPrecondition, NotFound
 from coord.tools.errors import CommandError, NotYetError, file_errors
-from coord.tools.kubernetes.advice import Advice
 from coord.tools.kubernetes.api import Api
 from coord.tools.kubernetes.ca import Cas, root_profile, texts_of, write_ca
 from coord.tools.kubernetes.ca_secrets import CaSecrets
@@ -162,7 +161,7 @@ class Job:
             except (NotYetError, CoordError) as error:
                 if not _may_pass(error):
                     raise CommandError(str(error), hint=self._see_logs) from error
-                why = Advice(self.release, "POD", lambda: self.values.size).reword(str(error))
+                why = str(error)
                 if wait.is_over:
                     raise CommandError(f"the Job timed out: {why}", hint=self._see_logs) from error
             if why != said:

@@ -10,6 +10,7 @@ from attrs import frozen
 
 from coord.client.connection.profile import Profile
 from coord.client.sync.client import BlockingClient, connect_sync
+from coord.errors import Kind, Unavailable
 from coord.protocol.entries import Member
 from coord.tools.errors import NotYetError
 from coord.tools.kubernetes.release import SIZE_MAX, Release
@@ -54,7 +55,16 @@ class Members:
         hosts = {_host(member.peer_urls[0]) for member in self._list()}
         for pod in pods:
             if self._host_of(pod) not in hosts:
-                self.client.member_add([self.release.peer_url(pod)])
+                try:
+                    self.client.member_add([self.release.peer_url(pod)])
+                except Unavailable as error:
+                    if error.kind is not Kind.UNHEALTHY:
+                        raise
+                    # The node advises to remove the dead member, which the chart does only by its value `size`.
+                    raise Unavailable(
+                        f"{pod} cannot be added while a member cannot be reached; run '{self.release.kubectl} get "
+                        "pods' to see why that member's pod is down"
+                    ) from error
                 self.say(f"member {pod}: add")
 
     def check_all_vote(self) -> None:
