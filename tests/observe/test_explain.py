@@ -40,7 +40,15 @@ def slow_leader(n2_ahead_s: float = 0) -> list[Line]:
         line(1.001 + n2_ahead_s, "n2", "raft.leader.found", leader="a"),
         line(11, "n1", "raft.leader.stuck", ms=1000),
         line(11.001, "n1", "raft.transfer.started", to="b"),
-        line(11.09 + n2_ahead_s, "n2", "raft.election.started", pre=False, term=7, reason="the leader hands over"),
+        line(
+            11.09 + n2_ahead_s,
+            "n2",
+            "raft.election.started",
+            pre=False,
+            term=7,
+            reason="the leader hands over",
+            reason_code="leader-transfer",
+        ),
         line(11.092, "n1", "raft.vote.granted", pre=False, candidate="b", term=7),
         line(11.1 + n2_ahead_s, "n2", "raft.election.won", votes=2, term=7),
         line(12.3, "n1", "wal.sync.slow", ms=2300, term=7),
@@ -162,7 +170,7 @@ def test_a_link_that_one_side_gives_up_proves_the_direction_in_which_that_news_c
         line(0, "n2", "raft.state.restored"),
         line(1, "n1", "raft.election.won"),
         line(11, "n1", "raft.quorum.lost"),
-        line(11.1, "n2", "raft.leader.lost", leader="n1", reason="no leader was heard"),
+        line(11.1, "n2", "raft.leader.lost", leader="n1", reason="no leader was heard", reason_code="election-timeout"),
         line(13, "n2", "peer.link.lost", name="n1", direction="out", end="silent"),
         line(13.001, "n1", "peer.link.lost", name="n2", direction="in", end="broken", reason="end of stream"),
         line(13.4, "n1", "peer.link.accepted", name="n2"),
@@ -175,7 +183,7 @@ def test_a_link_that_one_side_gives_up_proves_the_direction_in_which_that_news_c
 def test_a_member_without_a_log_is_not_back_because_another_leads() -> None:
     lines = [
         line(0, "n2", "raft.state.restored", voters=["n1", "n2"]),
-        line(11, "n2", "raft.leader.lost", leader="n1", reason="no leader was heard"),
+        line(11, "n2", "raft.leader.lost", leader="n1", reason="no leader was heard", reason_code="election-timeout"),
         line(11.1, "n2", "raft.election.won", term=7),
     ]
     assert explain(lines)[0].summary.startswith("n1 did not answer n2. Cause unknown")
@@ -279,7 +287,7 @@ def test_the_handover_of_a_stopped_leader_is_told_without_its_log() -> None:
     lines = [
         line(0, "n2", "raft.state.restored", voters=["n1", "n2", "n3"]),
         line(1, "n2", "raft.leader.found", leader="n1"),
-        line(10, "n2", "raft.leader.lost", leader="n1", reason="the leader hands over"),
+        line(10, "n2", "raft.leader.lost", leader="n1", reason="the leader hands over", reason_code="leader-transfer"),
         line(10.01, "n2", "raft.election.won", term=7),
         line(10.03, "n2", "peer.link.lost", name="n1", direction="in", end="peer", reason="the node stops", term=7),
         line(10.04, "n2", "peer.process.gone", name="n1", term=7),

@@ -19,7 +19,7 @@ from simulators.explain.damage import shifted
 from .test_explain_evidence import Line, kinds, read
 
 IDS = {"n1": "a", "n2": "b", "n3": "c"}
-UNHEARD = "no leader was heard for an election timeout"
+UNHEARD = "election-timeout"
 
 
 class Story:
@@ -201,10 +201,10 @@ def test_a_process_that_was_stopped_before_it_served_was_not_back(missing: int, 
     assert [(round(one.began_s), one.ended_s) for one in read(story.lines)[0]] == [(1009, 1051)]
 
 
-@pytest.mark.parametrize(("error", "kind"), [("DiskError", "member_died"), ("ConfigError", "start_failed")])
-def test_a_low_number_does_not_prove_that_a_process_never_served(error: str, kind: str) -> None:
+@pytest.mark.parametrize(("code", "kind"), [("", "member_died"), ("wrong-setting", "start_failed")])
+def test_a_low_number_does_not_prove_that_a_process_never_served(code: str, kind: str) -> None:
     story = Story(1)
-    story.say(10, "n1", "node.process.failed", error=error)
+    story.say(10, "n1", "node.process.failed", error="it has failed", reason_code=code)
     assert kinds(read(story.lines[-1:])[0]) == [(kind, "n1")]
 
 
@@ -547,7 +547,7 @@ def test_a_member_behind_a_cut_may_have_run_until_it_was_missed() -> None:
     story = Story(3)
     story.lose_log("n3")
     story.say(9, "n1", "wal.segment.rolled")
-    story.say(10, "n2", "raft.leader.lost", leader="a", reason=UNHEARD)
+    story.say(10, "n2", "raft.leader.lost", leader="a", reason_code=UNHEARD)
     for name in ("n1", "n3"):
         story.say(12, "n2", "peer.link.lost", name, direction="in", end="silent")
     story.start(12.2, "n1", boot=2)
@@ -586,7 +586,7 @@ def test_a_process_did_not_die_before_its_last_line() -> None:
 def test_a_process_that_began_its_shutdown_did_not_die_without_one() -> None:
     story = Story()
     story.link(1, "n1", "n2", member="f")
-    story.say(10, "n2", "node.shutdown.started", reason="this member was removed")
+    story.say(10, "n2", "node.shutdown.started", reason="this member was removed", reason_code="member-removed")
     story.link(10.1, "n2", "n1")
     story.link(10.1, "n1", "n2")
     story.start(11, "n2", boot=1, incarnation="new")
@@ -595,14 +595,16 @@ def test_a_process_that_began_its_shutdown_did_not_die_without_one() -> None:
 
 def test_a_caller_that_said_nothing_was_not_refused_for_a_fault() -> None:
     story = Story()
-    story.say(10, "n1", "peer.hello.refused", code="malformed", reason="no hello came within 2 s")
+    story.say(
+        10, "n1", "peer.hello.refused", code="malformed", reason="no hello came within 2 s", reason_code="hello-timeout"
+    )
     incidents, explainer = read(story.lines)
     assert (incidents, kinds(explainer.warnings)) == ([], [("warning", "n1")])
 
 
 def test_a_follower_that_has_lost_its_leader_proves_no_direction() -> None:
     story = Story()
-    story.say(10.5, "n2", "raft.leader.lost", leader="a", reason=UNHEARD)
+    story.say(10.5, "n2", "raft.leader.lost", leader="a", reason_code=UNHEARD)
     story.say(12, "n2", "peer.link.lost", "n1", direction="out", end="silent")
     story.link(12.3, "n1", "n2")
     story.link(12.3, "n2", "n1")
@@ -613,7 +615,7 @@ def test_a_follower_that_has_lost_its_leader_proves_no_direction() -> None:
 def test_a_late_vote_alone_is_no_cut() -> None:
     story = Story(3)
     story.lose_log("n1")
-    story.say(10, "n2", "raft.leader.lost", leader="a", reason=UNHEARD)
+    story.say(10, "n2", "raft.leader.lost", leader="a", reason_code=UNHEARD)
     story.say(10, "n2", "raft.election.started", pre=True)
     story.say(30, "n2", "wal.segment.rolled")
     story.say(29, "n3", "wal.segment.rolled")
@@ -624,7 +626,7 @@ def test_a_late_vote_alone_is_no_cut() -> None:
 @pytest.mark.parametrize(("voter", "is_cut"), [("n1", True), ("n2", False)])
 def test_a_follower_that_another_candidate_has_reached_is_not_cut_off_from_it(voter: str, is_cut: bool) -> None:
     story = Story(3)
-    story.say(10, "n2", "raft.leader.lost", leader="a", reason=UNHEARD)
+    story.say(10, "n2", "raft.leader.lost", leader="a", reason_code=UNHEARD)
     story.say(10, "n2", "raft.election.started", pre=True)
     story.say(10.01, voter, "raft.vote.granted", pre=True, candidate="c")
     story.go_on(30)
@@ -637,7 +639,7 @@ def test_a_cut_does_not_last_because_the_log_of_one_witness_stops(linked: str, i
     story = Story(3)
     story.say(10, "n1", "raft.quorum.lost", heard=["a"])
     for name in ("n2", "n3"):
-        story.say(10, name, "raft.leader.lost", leader="a", reason=UNHEARD)
+        story.say(10, name, "raft.leader.lost", leader="a", reason_code=UNHEARD)
     story.say(11.5, "n3", "wal.segment.rolled")
     for name in ("n1", "n2"):
         story.say(13, name, "raft.leader.found", leader="b", term=2)
@@ -670,7 +672,7 @@ def test_a_link_that_a_long_pause_has_left_dead_shows_no_cut(node: str, at_s: fl
 def test_a_vote_request_that_arrives_as_a_cut_ends_shows_no_direction(heard_s: float, kind: str) -> None:
     story = Story()
     story.say(10, "n1", "raft.quorum.lost", heard=["a"])
-    story.say(10, "n2", "raft.leader.lost", leader="a", reason=UNHEARD)
+    story.say(10, "n2", "raft.leader.lost", leader="a", reason_code=UNHEARD)
     story.say(10.5, "n2", "raft.election.started", pre=True)
     story.say(10.58, "n1", "raft.vote.refused", pre=True, candidate="b")
     story.say(heard_s, "n2", "raft.leader.found", leader="a")
@@ -923,7 +925,7 @@ def test_one_stall_or_a_few_brief_ones_do_not_explain_a_silent_link(count: int, 
 
 def test_writes_pause_from_the_start_of_the_leaders_stall() -> None:
     story = Story(3)
-    story.say(11.5, "n2", "raft.leader.lost", leader="a", reason=UNHEARD)
+    story.say(11.5, "n2", "raft.leader.lost", leader="a", reason_code=UNHEARD)
     story.say(11.6, "n2", "raft.election.won", term=2)
     story.say(15, "n1", "loop.wake.delayed", ms=5000)
     story.go_on(30)
@@ -1011,7 +1013,7 @@ def test_a_slow_dial_after_the_other_end_has_closed_the_link_is_no_incident(end:
 def test_a_follower_shows_a_direction_only_if_it_keeps_its_leader_until_the_link_ends(has_lost_leader, kind) -> None:
     story = Story()
     if has_lost_leader:
-        story.say(102.5, "n2", "raft.leader.lost", leader="a", reason=UNHEARD)
+        story.say(102.5, "n2", "raft.leader.lost", leader="a", reason_code=UNHEARD)
     story.say(103, "n2", "peer.link.lost", "n1", direction="out", end="silent")
     story.say(103.1, "n2", "peer.link.opened", "n1", boot=1)
     story.say(103.1, "n1", "peer.link.accepted", "n2", boot=1)

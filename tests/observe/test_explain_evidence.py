@@ -374,7 +374,7 @@ def test_systemd_tells_that_a_quiet_node_is_back() -> None:
 
 def test_a_short_stall_is_an_incident_only_if_the_leader_was_missed() -> None:
     scene = Scene()
-    scene.say(2, "raft.leader.lost", leader=1, reason="no leader was heard by a quorum")
+    scene.say(2, "raft.leader.lost", leader=1, reason="no leader was heard by a quorum", reason_code="leader-suspected")
     scene.say(1, "loop.wake.delayed", ms=600)
     scene.say(3, "loop.wake.delayed", ms=600)
     assert [node for kind, node in kinds(read(scene.lines)[0]) if kind == "member_paused"] == ["n1"]
@@ -461,7 +461,9 @@ def test_a_bystander_sees_that_a_stop_moved_the_leader() -> None:
     scene.say(3, "raft.leader.found", leader=1)
     scene.now_s += 60
     scene.running[3].context = lambda: LogContext("n3", scene.cluster, 2, "follower")
-    scene.say(3, "raft.leader.lost", leader=1, reason="another member stands for election")
+    scene.say(
+        3, "raft.leader.lost", leader=1, reason="another member stands for election", reason_code="other-candidate"
+    )
     scene.say(3, "raft.leader.found", leader=2)
     scene.now_s -= 19.8  # the stop comes 0.2 s later
     scene.end(1, in_order=True)

@@ -144,7 +144,7 @@ def without_leader():
     story.say(50, "n2", "raft.election.won", term=2)
     for name in ("n1", "n3"):
         story.say(50, name, "raft.leader.found", leader="b", term=2)
-    story.say(100, "n1", "raft.leader.lost", leader="b", reason=UNHEARD, term=2)
+    story.say(100, "n1", "raft.leader.lost", leader="b", reason_code=UNHEARD, term=2)
     story.say(100, "n1", "peer.link.failed", "n2", began=True)
     story.names.remove("n2")
     story.lose_log("n2")
@@ -153,10 +153,10 @@ def without_leader():
 
 def test_an_election_ends_an_outage_although_its_winner_is_gone_a_moment_later():
     story = without_leader()
-    story.say(100, "n3", "raft.leader.lost", leader="b", reason=UNHEARD, term=2)
+    story.say(100, "n3", "raft.leader.lost", leader="b", reason_code=UNHEARD, term=2)
     story.say(130, "n3", "raft.election.won", term=3)
     story.say(130.01, "n3", "raft.leader.lost", leader="c", term=3)
-    story.say(140, "n3", "raft.leader.lost", leader="b", reason=UNHEARD, term=3)
+    story.say(140, "n3", "raft.leader.lost", leader="b", reason_code=UNHEARD, term=3)
     assert "no leader answered for 10.0 s" in why_lost(story, 140, 4)
 
 
@@ -193,14 +193,14 @@ def test_a_death_that_nobody_has_seen_may_have_come_only_after_the_expiry(back_s
 def test_an_outage_is_counted_from_the_last_followers_loss_of_the_leader(lost_s, outage_s):
     story = without_leader()
     if lost_s:
-        story.say(lost_s, "n3", "raft.leader.lost", leader="b", reason=UNHEARD, term=2)
+        story.say(lost_s, "n3", "raft.leader.lost", leader="b", reason_code=UNHEARD, term=2)
     assert (f"no leader answered for {outage_s}.0 s" if outage_s else UNKNOWN) in why_lost(story, 140, 3)
 
 
 @pytest.mark.parametrize("damage", ["no log", "a cut end", "a gap", "a power cut"])
 def test_an_outage_is_no_cause_if_lost_lines_may_hide_a_later_leader(damage):
     story = without_leader()
-    story.say(100, "n3", "raft.leader.lost", leader="b", reason=UNHEARD, term=2)
+    story.say(100, "n3", "raft.leader.lost", leader="b", reason_code=UNHEARD, term=2)
     story.say(110, "n3", "wal.segment.rolled", term=2)
     if damage == "no log":
         story.lose_log("n3")
@@ -259,7 +259,7 @@ def test_a_members_downtime_bounds_an_outage_only_if_it_is_the_only_voter(size, 
 
 def test_a_member_without_a_leader_may_have_found_one_in_a_process_that_has_left_only_its_first_lines():
     story = without_leader()
-    story.say(100, "n3", "raft.leader.lost", leader="b", reason=UNHEARD, term=2)
+    story.say(100, "n3", "raft.leader.lost", leader="b", reason_code=UNHEARD, term=2)
     for at_s, boot in ((105, 2), (139, 3)):
         story.start(at_s, "n3", boot=boot)
         del story.lines[-2:]
@@ -271,7 +271,7 @@ def test_a_member_without_a_leader_may_have_found_one_in_a_process_that_has_left
 @pytest.mark.parametrize(("term", "is_blamed"), [(2, True), (3, False)])
 def test_a_crash_loop_is_an_outage_only_if_the_term_is_the_same_at_its_end(term, is_blamed):
     story = without_leader()
-    story.say(100, "n3", "raft.leader.lost", leader="b", reason=UNHEARD, term=2)
+    story.say(100, "n3", "raft.leader.lost", leader="b", reason_code=UNHEARD, term=2)
     for at_s, boot, restored_term in ((105, 2, None), (110, 3, 2), (115, 4, None), (139.5, 5, term)):
         story.start(at_s, "n3", boot=boot)
         del story.lines[-2:]
@@ -298,7 +298,7 @@ def cut_off(has_gap):
     story = Story(3)
     story.say(100, "n1", "raft.quorum.lost", heard=[])
     story.say(100, "n1", "raft.leader.lost", leader="a", reason_code=ReasonCode.QUORUM_UNHEARD)
-    story.say(100, "n3", "raft.leader.lost", leader="a", reason=UNHEARD)
+    story.say(100, "n3", "raft.leader.lost", leader="a", reason_code=UNHEARD)
     story.say(100, "n3", "raft.election.started", pre=True)
     story.say(100.3, "n3", "raft.election.started", pre=True)
     story.seq["n3"] += has_gap
