@@ -5,7 +5,6 @@ They check for an optional library, open an async client, show warnings, and run
 
 from __future__ import annotations
 
-import shlex
 import signal
 import sys
 from collections.abc import AsyncIterator, Awaitable, Callable
@@ -23,6 +22,7 @@ from coord.client.connection.profile_file import PROFILE_LOG
 from coord.client.recipes.outages import PAUSE_S
 from coord.errors import CoordError
 from coord.helpers.redaction import redact
+from coord.helpers.shell import for_shell
 from coord.tools.errors import SHOWN_MAX, CommandError
 from coord.tools.services.status import Status
 from coord.tools.wait import may_pass
@@ -33,7 +33,7 @@ def require(module: str, library: str) -> None:
     if find_spec(module) is None:
         raise CommandError(
             f"this command needs the library {library}, which is not installed. Install it with: "
-            f"{shlex.quote(sys.executable)} -m pip install {library}"
+            f"{for_shell(sys.executable)} -m pip install {library}"
         )
 
 

@@ -22,6 +22,7 @@ from coord.client.connection.profile import Profile, read_profile, render_profil
 from coord.client.sync.client import BlockingClient, connect_sync
 from coord.errors import InvalidArgument
 from coord.helpers.atomic_file import write_atomically
+from coord.helpers.shell import for_shell
 from coord.tools.errors import CommandError, bad_arguments, file_errors
 from coord.tools.users.declaration import User
 from coord.tools.users.plan import Change, additions, removals
@@ -66,12 +67,13 @@ def add_user(
         _check_namespace(saved, user.namespace)
         user = evolve(user, password=saved.password)
     if has_user and not (saved and _can_log_in(settings, name, user.password)):
-        hint = f"choose another name, or run 'coord user delete {name}' if no person or program logs in as that user"
+        delete = for_shell("coord", "user", "delete", name)
+        hint = f"choose another name, or run '{delete}' if no person or program logs in as that user"
         raise CommandError(f"the user {name} already exists", hint=hint)
     if user.grants and has_role and not has_user:
         # Do not reuse an existing role of that name. It may allow more than was requested, and the users who already
         # have it would gain the new permissions.
-        hint = f"choose another user name, or run 'coord role delete {name}' if no other user has that role"
+        hint = f"choose another user name, or run 'coord role delete {for_shell(name)}' if no other user has that role"
         raise CommandError(f"cannot create a role for the new user: the role {name} already exists", hint=hint)
     if path and not saved:
         _check_folder(path)
@@ -146,8 +148,8 @@ def renew_password(
     # this is a rerun of the command, and `password` is already the user's newest password.
     if has_old and not ((given or waiting or saved) and _is_newest(settings, name, password)):
         hint = (
-            f"when 'coord user get {name}' shows that no client uses the old password, run 'coord user passwd {name} "
-            "--end-old'"
+            f"when 'coord user get {for_shell(name)}' shows that no client uses the old password, run "
+            f"'coord user passwd {for_shell(name)} --end-old'"
         )
         raise CommandError(
             f"cannot change the password of {name} again while the old password from the last change is still valid",

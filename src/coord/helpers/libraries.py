@@ -6,10 +6,11 @@ of them. Commands import it only after a failure, to start faster.
 
 from __future__ import annotations
 
-import shlex
 import sys
 from traceback import walk_tb
 from typing import Final
+
+from coord.helpers.shell import for_shell
 
 REQUIREMENTS: Final = {
     "attr": "attrs>=25.1",
@@ -51,7 +52,7 @@ def installation_advice(error: BaseException) -> str:
     reason = str(error).strip().partition("\n")[0]
     return (
         f"coord cannot import the Python package {requirement.partition('>')[0]} ({reason}). Install coord with all "
-        f"its dependencies, or add this one with: {shlex.join([sys.executable, '-m', 'pip', 'install', requirement])}"
+        f"its dependencies, or add this one with: {for_shell(sys.executable, '-m', 'pip', 'install', requirement)}"
     )
 
 

@@ -20,6 +20,7 @@ from crc32c import crc32c
 from coord.codec import decode, encode
 from coord.disk import Disk, Lock, remove_if_there
 from coord.errors import DamageError, DataDirError, DataDirSettingError, DecodeError, DiskFullError, NodeError
+from coord.helpers.shell import for_shell
 from coord.observe.stalls import disk_wait
 from coord.protocol.features import NAMED_RELEASE, NEWEST, RELEASES, why_unreadable
 from coord.remedies import Remedy, advice, joined
@@ -401,7 +402,7 @@ def read_data_directory(disk: Disk, path: Path) -> tuple[Identity, PeerHistory]:
         if disk.exists(path / ETCD_DATABASE):
             why = (
                 "it is etcd's. To convert its data, run 'coord snapshot restore --skip-hash-check "
-                f"{path / ETCD_DATABASE}'"
+                f"{for_shell(path / ETCD_DATABASE)}'"
             )
         raise DataDirError(f"{path} is not a coord data directory: {why}")
     return identity, _read_history(disk, path)

@@ -27,6 +27,8 @@ from typing import TYPE_CHECKING, Any, Final
 
 import pytest
 
+from coord.helpers.shell import for_shell
+
 if TYPE_CHECKING:
     from coord.testing.cluster import Cluster
     from coord.testing.isolation import Isolation
@@ -297,7 +299,7 @@ def _run(item: Any, test: Any) -> None:
 
     item.obj = test  # undo other plugins' wrappers, because pytest trims tracebacks to this function
     seed = item.funcargs["coord_seed"]
-    item.add_report_section("call", "coord", f"replay with --coord-seed={seed} {item.nodeid}")
+    item.add_report_section("call", "coord", f"replay with --coord-seed={seed} {for_shell(item.nodeid)}")
     with _naming_missing_libraries():
         run_test(test, item._fixtureinfo.argnames, item.funcargs, seed, _settings(item).get("lasts_s", LASTS_S_MAX))
 

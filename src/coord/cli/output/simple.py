@@ -20,6 +20,7 @@ from coord.cli.output.printer import (
 )
 from coord.cli.output.table import align
 from coord.client import responses as r
+from coord.helpers.shell import for_shell
 from coord.tools.quoting import quote
 from coord.types import KeyValue, LeaseId, PermissionType, prefix_end
 
@@ -98,9 +99,9 @@ class SimplePrinter:
             [
                 _changed(response.member.id, "added to", response.header),
                 "",
-                f"COORD_NAME={quote(name)}",
-                f"COORD_INITIAL_CLUSTER={quote(','.join(cluster))}",
-                f"COORD_INITIAL_ADVERTISE_PEER_URLS={quote(','.join(response.member.peer_urls))}",
+                f"COORD_NAME={_assigned(name)}",
+                f"COORD_INITIAL_CLUSTER={_assigned(','.join(cluster))}",
+                f"COORD_INITIAL_ADVERTISE_PEER_URLS={_assigned(','.join(response.member.peer_urls))}",
                 'COORD_INITIAL_CLUSTER_STATE="existing"',
             ]
         )
@@ -199,6 +200,11 @@ def permitted(permission: r.Permission) -> str:
     keys = f"[{start}, <open ended>" if end == "\0" else f"[{start}, {end})"
     is_prefix = bool(start) and prefix_end(permission.key) == permission.range_end
     return f"{keys} (prefix {start})" if is_prefix else keys
+
+
+def _assigned(text: str) -> str:
+    """Quote the value of a variable as etcdctl does, unless a shell would read something else in its double quotes."""
+    return quote(text) if text.isprintable() and set(text).isdisjoint("$`!") else for_shell(text)
 
 
 def _instance(instance: Instance) -> str:

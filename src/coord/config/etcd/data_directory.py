@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import os
-import shlex
 from collections.abc import Iterable
 from itertools import count
 from pathlib import Path
 from typing import Final
 
 from coord.config.serve import ServeConfig
+from coord.helpers.shell import for_shell
 
 MEMBER_DATA: Final = Path("member", "coord")
 """The subfolder in which `coord etcd` keeps its data in a new data directory. See `store/member_folder.py`."""
@@ -39,9 +39,9 @@ def how_to_choose(path: Path, own: Iterable[Path], other: Path) -> list[str]:
         "which one to use.",
         "If you have restored a backup into this directory, move coord's previous data away on each member, and start "
         "again:",
-        f"  {shlex.join(('mkdir', kept))} && {shlex.join(('mv', *map(str, own), kept))}",
+        f"  {for_shell('mkdir', kept)} && {for_shell('mv', *own, kept)}",
         "To keep using coord's data instead, for example after this directory was copied, move the second set away:",
-        f"  {shlex.join(('mv', str(other), str(_free_place(path, 'member'))))}",
+        f"  {for_shell('mv', other, _free_place(path, 'member'))}",
     ]
 
 
@@ -55,11 +55,11 @@ def how_to_move(config: ServeConfig) -> list[str]:
     path = Path(config.data_dir).absolute()
     member = path / "member"
     kept = _free_place(path, "member")
-    move = shlex.join(("mv", str(member), str(kept)))
+    move = for_shell("mv", member, kept)
     # With --wal-dir, etcd's WAL may be in a folder next to `member`. It must be moved away too, because the restore
     # refuses a directory that still holds it.
     for log in sorted({file.parent for file in path.glob("*/*.wal")}):
-        move += f" && {shlex.join(('mv', str(log), str(kept)))}"
+        move += f" && {for_shell('mv', log, kept)}"
     advertised = ",".join(url.given or str(url) for url in config.initial_advertise_peer_urls)
     cluster = ",".join(f"{name}={url.given or url}" for name, urls in config.initial_cluster for url in urls)
     restore = [
@@ -79,7 +79,7 @@ def how_to_move(config: ServeConfig) -> list[str]:
         "Make sure that coord is not started in the meantime, and run these commands on one member, preferably the "
         "last leader:",
         f"  {move}",
-        f"  {shlex.join(restore)}",
+        f"  {for_shell(*restore)}",
         "--initial-cluster must list all members, both in this command and in each member's settings. Start this "
         "member. When it is ready, run only the first command on the other members, and start them.",
     ]

@@ -7,6 +7,7 @@ from typing import Final
 
 from attrs import define
 
+from coord.helpers.shell import for_shell
 from coord.mvcc.auth.store import SYSTEM
 from coord.node.core.context import Part
 from coord.node.core.request import CallbackSink
@@ -39,7 +40,8 @@ class OwnKey(Part):
         elif not self.is_current():
             return
         elif row.key:
-            remedy = f"restore the host's original key, or replace the member with 'coord invite --replace {row.name}'"
+            invite = for_shell("coord", "invite", "--replace", row.name)
+            remedy = f"restore the host's original key, or replace the member with '{invite}'"
             self.warnings[_WARNING] = (
                 f"the cluster has registered a different key for this host than the one that it uses: {remedy}"
             )

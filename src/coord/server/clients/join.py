@@ -22,6 +22,7 @@ from attrs import define, field
 from coord.config import ServeConfig, Url
 from coord.config.addresses import parse_url
 from coord.errors import Code
+from coord.helpers.shell import for_shell
 from coord.limits import FINGERPRINT_BYTES, JOIN_FAILURE_PAUSE_S, JOIN_FAILURES_FREE, LOGIN_FAILURES_KEPT
 from coord.node.node import Node
 from coord.observe.metrics import Metrics
@@ -214,7 +215,7 @@ class JoinService:
             if is_in_the_way and member.id != token.replaces:
                 remedy = (
                     "choose another, or, to take that member's place, join with a token from 'coord invite --replace "
-                    f"{member.name}'"
+                    f"{for_shell(member.name)}'"
                 )
                 raise RefusedError(409, f"the member {member.name} already has this address or name: {remedy}")
 

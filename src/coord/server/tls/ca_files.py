@@ -17,6 +17,7 @@ from coord.config import ServeConfig
 from coord.errors import ConfigError
 from coord.helpers.atomic_file import write_atomically
 from coord.helpers.host_files import HostFiles
+from coord.helpers.shell import for_shell
 from coord.protocol.ca_state import CaState, parse_ca_state
 from coord.server.off_loop import Latest
 from coord.server.tls.self_signed import SelfSignedCertificate
@@ -53,7 +54,7 @@ class HostCaFiles:
         pairs = list(zip((self.host.ca, self.host.ca_key), self._given, strict=True))
         with suppress(OSError):
             if any(_text(current) != _text(given) for current, given in pairs):
-                return "; ".join(f"cp {current} {given}" for current, given in pairs)
+                return "; ".join(for_shell("cp", current, given) for current, given in pairs)
         return ""
 
     async def read(self) -> CaState:

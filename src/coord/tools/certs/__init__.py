@@ -10,6 +10,7 @@ Only this package uses `cryptography`. That takes 0.1 s to load, so commands imp
 import sys
 from typing import Final
 
+from coord.helpers.shell import for_shell
 from coord.tools.errors import CommandError
 
 _OLDEST: Final = 42
@@ -24,5 +25,5 @@ except ImportError:
 if _release < _OLDEST:
     raise CommandError(
         f"working with certificates needs the Python package cryptography, version {_OLDEST} or later; "
-        f"install it with: {sys.executable} -m pip install 'cryptography>={_OLDEST}'"
+        f"install it with: {for_shell(sys.executable, '-m', 'pip', 'install', f'cryptography>={_OLDEST}')}"
     )

@@ -17,6 +17,7 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric.types import CertificateIssuerPrivateKeyTypes
 
 from coord.helpers.ownership import give_to_owner
+from coord.helpers.shell import for_shell
 from coord.tools.cert_subjects import CA_DAYS, CERTIFICATE_DAYS, LOOPBACK_HOSTS, read_host
 from coord.tools.certs.issue import ALWAYS, KeyPair, is_signed, key_matches, make_ca, make_node
 from coord.tools.certs.verify import why_refused
@@ -117,7 +118,9 @@ def read_ca_files(path: Path, key_path: Path, now: datetime) -> KeyPair:
     """Return the CA with this certificate and key. Raises `CommandError` if it cannot sign."""
     directory = path.parent
     if not _exists(path):
-        raise CommandError(f"{directory} has no CA", hint=f"create one with 'coord cert ca --dir {directory}'")
+        raise CommandError(
+            f"{directory} has no CA", hint=f"create one with 'coord cert ca --dir {for_shell(directory)}'"
+        )
     certificates = read_certificates(path)
     if not _exists(key_path):
         raise CommandError(
@@ -135,7 +138,7 @@ def read_ca_files(path: Path, key_path: Path, now: datetime) -> KeyPair:
         raise CommandError(
             f"the CA in {path} expired on {certificate.not_valid_after_utc:%Y-%m-%d}",
             hint=f"if this host's clock is right, move {path.name} and {key_path.name} aside, make another CA with "
-            f"'coord cert ca --dir {directory}', and renew all certificates",
+            f"'coord cert ca --dir {for_shell(directory)}', and renew all certificates",
         )
     return KeyPair(certificate, key)
 
@@ -168,7 +171,7 @@ def read_key(path: Path) -> CertificateIssuerPrivateKeyTypes:
     try:
         return serialization.load_pem_private_key(data, None)  # type: ignore[return-value]
     except TypeError:
-        hint = f"write an unencrypted copy with 'openssl pkey -in {path} -out FILE'"
+        hint = f"write an unencrypted copy with 'openssl pkey -in {for_shell(path)} -out FILE'"
         raise CommandError(
             f"the key in {path} is protected by a password, which coord does not support", hint=hint
         ) from None

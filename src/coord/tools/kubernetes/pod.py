@@ -17,6 +17,7 @@ from coord.config import ServeConfig
 from coord.disk import RealDisk
 from coord.errors import NodeError
 from coord.helpers.atomic_file import write_atomically
+from coord.helpers.shell import for_shell
 from coord.observe.log import Log
 from coord.observe.metrics import Metrics
 from coord.server.off_loop import off_loop
@@ -201,7 +202,7 @@ class Pod(Platform):
                 # The backup file is gone, but its marker file shows that it was already restored. It has since been
                 # deleted in favor of newer backups, so no restore is pending.
                 return ""
-            copy = f"{self.release.kubectl} cp FILE {pod}:{file}"
+            copy = f"{self.release.kubectl} cp FILE {for_shell(f'{pod}:{file}')}"
             return (
                 f"{pod} does not have the backup named in the chart value 'restore'. Correct that value, or copy the "
                 f"backup there with '{copy}'"
@@ -215,9 +216,9 @@ class Pod(Platform):
     def _how_to_restore(self, newest: Path) -> str:
         pod = self.config.name
         helm = f"helm -n {self.release.namespace} upgrade {self.release.name} configs/chart --reuse-values"
-        steps = f"'{helm} --set restore={pod}/{newest.name}'"
+        steps = f"'{helm} --set restore={pod}/{for_shell(newest.name)}'"
         if _was_restored(newest):
-            unmark = f"{self.release.kubectl} exec {pod} -- rm {_mark(newest)}"
+            unmark = f"{self.release.kubectl} exec {pod} -- rm {for_shell(_mark(newest))}"
             steps = f"'{unmark}', because it was restored before. Then run {steps}"
         claims = f"backups-{self.release.name}-N"
         return (

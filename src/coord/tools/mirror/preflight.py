@@ -6,6 +6,7 @@ from collections.abc import Iterator
 
 from attrs import evolve
 
+from coord.helpers.shell import for_shell
 from coord.tools.errors import CommandError
 from coord.tools.mirror.checkpoint import CHECKPOINTS, Checkpoint
 from coord.tools.mirror.json_client import Cluster, MirrorError, text
@@ -66,7 +67,8 @@ def _check_others(target: Cluster, mapping: KeyMapping) -> None:
         if place != mapping.target and overlap(place, mapping.target):
             raise CommandError(
                 f"another mirror already writes the target's keys with the prefix {shown(place)}",
-                hint=f"if that mirror has stopped for good, run on the target: coord del {shown(CHECKPOINTS + place)}",
+                hint="if that mirror has stopped for good, run on the target: "
+                f"coord del {for_shell(CHECKPOINTS + place)}",
             )
 
 
@@ -85,7 +87,7 @@ def _check_loops(source: Cluster, target: Cluster, mapping: KeyMapping, owner: s
             raise CommandError(
                 f"the source's keys with the prefix {shown(place)} are themselves a mirror of the target",
                 hint="end that mirror with --finish. "
-                f"If it has stopped for good, run on the source: coord del {shown(CHECKPOINTS + place)}",
+                f"If it has stopped for good, run on the source: coord del {for_shell(CHECKPOINTS + place)}",
             )
 
 

@@ -13,6 +13,7 @@ from typing import Final
 
 from coord.config import ServeConfig, Url, load, read_file
 from coord.errors import ConfigError
+from coord.helpers.shell import for_shell
 from coord.tools.errors import CommandError
 from coord.tools.setup import process
 from coord.tools.setup.layout import Layout
@@ -64,7 +65,7 @@ def refuse_copied_directory(layout: Layout, config: ServeConfig) -> None:
             return
         if load({"config-file": str(other.settings)}, {}, read_file).data_dir == config.data_dir:
             text = f"{layout.home} is a copy of {other.home}, and its settings still point to the original's files"
-            hint = f"pass --dir {other.home} to use the original, or correct the paths in {layout.settings}"
+            hint = f"pass --dir {for_shell(other.home)} to use the original, or correct the paths in {layout.settings}"
             raise CommandError(text, hint=hint)
 
 

@@ -18,6 +18,7 @@ from coord.config import ServeConfig, Url, read_file
 from coord.disk import creating_for_owner
 from coord.errors import ConnectionFailed, CoordError
 from coord.helpers.ownership import give_to_owner
+from coord.helpers.shell import for_shell
 from coord.tools.certs.cluster_ca import sign_root
 from coord.tools.errors import CommandError, NotYetError
 from coord.tools.setup import exchange, process
@@ -223,7 +224,7 @@ class Host:
         return (
             "On this host, the system user root can run coord commands without connection flags."
             if self.systemd
-            else f"To connect to it, set COORD_PROFILE={self.layout.profile}"
+            else f"To connect to it, set COORD_PROFILE={for_shell(self.layout.profile)}"
         )
 
 

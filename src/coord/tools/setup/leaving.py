@@ -15,6 +15,7 @@ from coord.config import read_file
 from coord.disk import RealDisk
 from coord.helpers.atomic_file import write_atomically
 from coord.helpers.host_files import HostFiles
+from coord.helpers.shell import for_shell
 from coord.store.data_directory import IDENTITY_NAME, LEFT_NAME, LOST_AND_FOUND, NO_DATA, OWN_NAMES
 from coord.tools.errors import CommandError
 from coord.tools.setup import checks
@@ -98,7 +99,7 @@ class Leaving(Host):
             self.say(f"Warning: {error}")
             self.say(
                 f"Warning: {name} may still be a member of the cluster. Unless it is running on another host, run "
-                f"'coord member remove {name}' on another member."
+                f"'coord member remove {for_shell(name)}' on another member."
             )
             return False
         if outcome is Outcome.LAST:

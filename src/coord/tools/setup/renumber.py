@@ -16,6 +16,7 @@ from coord.config import ServeConfig, Url, read_file
 from coord.config.addresses import parse_url
 from coord.errors import WAITS_FOR, ConnectionFailed, DeadlineExceeded, FailedPrecondition, OutcomeUnknown, Unavailable
 from coord.helpers.atomic_file import write_atomically
+from coord.helpers.shell import for_shell
 from coord.protocol.entries import Member
 from coord.tools.errors import CommandError, NotYetError
 from coord.tools.profile_file import replace_text, update_profile
@@ -93,7 +94,7 @@ class Renumbering(Host):
         if not checks.has_data(config):
             hint = (
                 "mount the data disk. Only if the data is lost and the other members are serving, run 'coord leave' "
-                f"and join again with a token from 'coord invite --replace {config.name}'"
+                f"and join again with a token from 'coord invite --replace {for_shell(config.name)}'"
             )
             raise CommandError(f"{config.data_dir} is empty, so this host has no member to renumber", hint=hint)
         checks.check_clock()
@@ -151,8 +152,9 @@ class Renumbering(Host):
             return True
         self.say(
             f"{self.config.name} is running at {self.peer_url.host}, and is waiting for a quorum. Start the other "
-            f"members. If they have new addresses too, run 'coord renumber --member {self.peer_url.authority}' on "
-            "each. This node then completes its address change automatically."
+            f"members. If they have new addresses too, run "
+            f"'coord renumber --member {for_shell(self.peer_url.authority)}' on each. "
+            "This node then completes its address change automatically."
         )
         return not self.systemd and Wait().until(lambda: not self._lacks_quorum())
 

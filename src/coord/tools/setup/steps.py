@@ -18,6 +18,7 @@ from coord.config.addresses import parse_url
 from coord.errors import ConnectionCause, ConnectionFailed, DeadlineExceeded, Unavailable
 from coord.helpers.atomic_file import write_atomically
 from coord.helpers.members_file import MemberUrls, read_members, render_members
+from coord.helpers.shell import for_shell
 from coord.protocol.ca_state import parse_ca_state
 from coord.protocol.invites import Token, ca_pin
 from coord.store.data_directory import IDENTITY_NAME
@@ -147,7 +148,7 @@ class Setup(Host):
         if is_set_up and (serving := serving_members(self)):
             hint = (
                 "to go back to the backup, stop all nodes first; if only this host has lost its disk, join with a "
-                f"token from 'coord invite --replace {self.config.name}'"
+                f"token from 'coord invite --replace {for_shell(self.config.name)}'"
             )
             raise CommandError(
                 "cannot restore the backup, because this host's cluster still has a quorum: it is running on "
@@ -168,7 +169,7 @@ class Setup(Host):
         if ca is None and not is_set_up:
             self.say(
                 "A new CA was created. Update each existing profile with 'coord profile refresh FILE --cacert "
-                f"{self.layout.ca}'"
+                f"{for_shell(self.layout.ca)}'"
             )
         if not checks.has_data(self.config):
             # Remove the files left by a node that only waited for its cluster and never had data.
@@ -438,9 +439,9 @@ class Setup(Host):
             self.say(f"{config.name} is already set up. To add another host, create a join token with 'coord invite'.")
         else:
             remedy = (
-                f"mount the data disk, or join with a token from 'coord invite --replace {config.name}'; if most "
-                "members have lost their data, run 'coord recover' on one that still has its data; if all have lost "
-                "it, stop their nodes, and run 'coord init --from BACKUP' on one host"
+                f"mount the data disk, or join with a token from 'coord invite --replace {for_shell(config.name)}'; "
+                "if most members have lost their data, run 'coord recover' on one that still has its data; if all have "
+                "lost it, stop their nodes, and run 'coord init --from BACKUP' on one host"
             )
             self.say(
                 f"Warning: {config.data_dir} is empty, and this host will not create a new cluster in place of the "

@@ -17,6 +17,7 @@ from coord.cli.global_flags import Settings, settings_of
 from coord.cli.output.printer import Printer, Report
 from coord.cli.stdio import show, show_message
 from coord.client.connection.endpoints import parse_endpoints
+from coord.helpers.shell import for_shell
 from coord.limits import MAX_TXN_OPS_DEFAULT, MIB
 from coord.tools.errors import CommandError, bad_arguments
 from coord.tools.importer.atomic_mirror import batch_errors
@@ -54,7 +55,7 @@ def _mirror(line: Parsed, settings: Settings) -> None:
     # progress lies outside any namespace, and `--replace` must overwrite exactly the range that the command line shows.
     here.refuse_namespace(
         "'coord mirror' works only with full key names",
-        f"to mirror the keys of that namespace, pass an empty --namespace= and --prefix={here.namespace}",
+        f"to mirror the keys of that namespace, pass an empty --namespace= and --prefix={for_shell(here.namespace)}",
     )
     there.refuse_namespace(
         "'coord mirror' works only with full key names",

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-import shlex
 import tarfile
 from typing import Final
 
 from attrs import frozen
+
+from coord.helpers.shell import for_shell
 
 START_BYTES: Final = 512
 """How much of a file is read to tell its kind. A tar archive begins with a header of this size."""
@@ -23,7 +24,7 @@ class Packing:
 
     def hint(self, file: str, destination: str) -> str:
         """Return advice on how to unpack `file`. `destination` is a pipe or a redirection for standard output."""
-        file = shlex.quote(file)
+        file = for_shell(file)
         if self.is_archive:
             return f"unpack it first: {self.command} {file}"
         # The first bytes do not show whether a compressed file holds a tar archive, so the advice covers both cases.

@@ -10,6 +10,7 @@ from coord.cli.flags import Flag, Parsed, list_value, plain_uint, refuse_extra_a
 from coord.cli.global_flags import Settings
 from coord.cli.stdio import show, show_message
 from coord.helpers.member_name import member_name
+from coord.helpers.shell import for_shell
 from coord.tools.errors import CommandError, bad_arguments
 from coord.tools.member_names import find_member, members_called, names_hint
 from coord.tools.setup.keys import STAYS_OPEN, requires_keys
@@ -76,7 +77,7 @@ def _add(line: Parsed, settings: Settings) -> None:
     if not line.words:
         raise bad_arguments("member name not provided", "coord member add <name> --peer-urls=<url>")
     if len(line.words) > 1:
-        urls = [word for word in line.words if word.lower().startswith("http")]
+        urls = [for_shell(word) for word in line.words if word.lower().startswith("http")]
         raise bad_arguments("too many arguments" + "".join(f", did you mean --peer-urls={url}" for url in urls))
     peer_urls = _peer_urls(line)
     printer = settings.printer("member_add")

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shlex
 import signal
 import socket
 import sys
@@ -17,6 +16,7 @@ from coord.cli.command import Command
 from coord.cli.flags import Flag, Parsed, int_value, text_value
 from coord.cli.global_flags import Settings
 from coord.cli.output.dev_screen import Screen
+from coord.helpers.shell import for_shell
 from coord.tools.dev.board import HELP, Action, Board
 from coord.tools.dev.cluster import DevCluster, DevNode, board_of, nodes_of
 from coord.tools.dev.fault_proxy import HOST
@@ -129,7 +129,7 @@ async def _greet(nodes: Sequence[DevNode], cluster: DevCluster, screen: Screen) 
             endpoints=",".join(node.endpoint for node in nodes),
             coord=_own_command(),
             first=nodes[0].url,
-            trust=f" COORD_CACERT={shlex.quote(str(files.ca))}" if (files := nodes[0].files) else "",
+            trust=f" COORD_CACERT={for_shell(files.ca)}" if (files := nodes[0].files) else "",
             keys=HELP if screen.is_terminal else _NO_KEYS,
         )
     )
@@ -139,8 +139,8 @@ def _own_command() -> str:
     """Return the shell command by which the user started coord, such as `python -m coord`, for use in examples."""
     path = Path(sys.argv[0])
     if path.name == "__main__.py":
-        return f"{shlex.quote(Path(sys.executable).name)} -m coord"
-    return shlex.quote(str(path.relative_to(Path.cwd()) if path.is_relative_to(Path.cwd()) else path))
+        return f"{for_shell(Path(sys.executable).name)} -m coord"
+    return for_shell(path.relative_to(Path.cwd()) if path.is_relative_to(Path.cwd()) else path)
 
 
 async def _handle_keys(cluster: DevCluster, screen: Screen, nursery: trio.Nursery, quitting: trio.Event) -> None:

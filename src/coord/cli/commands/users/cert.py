@@ -17,6 +17,7 @@ from coord.cli.output.printer import Report, text_lines
 from coord.cli.stdio import show
 from coord.helpers.printable import printable
 from coord.helpers.redaction import redact
+from coord.helpers.shell import for_shell
 from coord.tools.cert_subjects import CA_DAYS, CERTIFICATE_DAYS, read_client, read_cluster, read_days, read_hosts
 from coord.tools.errors import CommandError, bad_arguments
 
@@ -77,7 +78,7 @@ def _client(line: Parsed, settings: Settings) -> None:
             text_lines(
                 [
                     "A cluster created by 'coord init' accepts this certificate only after you run 'coord cert "
-                    f"register {path}'."
+                    f"register {for_shell(path)}'."
                 ]
             )
         )

@@ -16,6 +16,7 @@ from coord.cli.output.printer import text_lines
 from coord.cli.stdio import show, show_message
 from coord.errors import FailedPrecondition, Kind
 from coord.helpers.printable import printable
+from coord.helpers.shell import for_shell
 from coord.tools.errors import CommandError, bad_arguments, file_errors
 
 if TYPE_CHECKING:
@@ -73,7 +74,7 @@ def _register(line: Parsed, settings: Settings) -> None:
         except FailedPrecondition as error:
             if error.kind is not Kind.USER_NOT_FOUND:
                 raise
-            hint = f"create the user with 'coord user add {user} --no-password'"
+            hint = f"create the user with 'coord user add {for_shell(user)} --no-password'"
             raise CommandError(f"the certificate is for the user {user}, who does not exist", hint=hint) from None
 
     settings.change_auth(register, f"The certificate is registered for user {user}")
@@ -147,7 +148,7 @@ def _ask(settings: Settings, member: Member) -> KeyStatus:
     if member.key != status.key:
         hint = (
             "if the other members form a majority without it, stop it, and replace it with 'coord invite --replace "
-            f"{member.name}'"
+            f"{for_shell(member.name)}'"
         )
         raise CommandError(f"the key of {member.name} differs from the one that is registered for it", hint=hint)
     return status

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import shlex
 from collections import defaultdict
 from collections.abc import Iterator
 from typing import Final
 
+from coord.helpers.shell import for_shell
 from coord.limits import LARGE_DELETE_KEYS
 from coord.observe.explain.event import Event, counted, listed, span
 from coord.observe.explain.logs import Finding, Logs, count_of, runs
@@ -91,7 +91,7 @@ def dropped_history(logs: Logs) -> Iterator[Finding]:
         if teams:
             cause += "".join(map(_heavy_writer, teams))
             users = sorted({user for one in teams for user in one.texts("users")})
-            commands = listed(f"'coord user limit {shlex.quote(user)} --write-bytes 16Ki'" for user in users)
+            commands = listed(f"'coord user limit {for_shell(user)} --write-bytes 16Ki'" for user in users)
             advice = (
                 f"Run {commands}, or set a lower rate if that limit is already set. Alternatively, raise "
                 "--quota-backend-bytes."

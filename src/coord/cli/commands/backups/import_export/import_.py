@@ -22,6 +22,7 @@ from coord.cli.waiting import showing_warnings
 from coord.client.connection.name import client_name
 from coord.client.recipes.outages import WAIT_LOG
 from coord.errors import NodeError
+from coord.helpers.shell import for_shell
 from coord.tools.bucket.url import is_bucket_url
 from coord.tools.errors import EXIT_INPUT, CommandError, bad_arguments
 from coord.tools.importer.batch import batch
@@ -85,7 +86,7 @@ def _import(line: Parsed, settings: Settings) -> None:
         raise CommandError(str(error)) from error
     except OSError as error:
         hint = (
-            f"to import from a running etcd, give a URL with a scheme: coord import http://{name}"
+            f"to import from a running etcd, give a URL with a scheme: coord import {for_shell(f'http://{name}')}"
             if re.search(r":\d+$", name)
             else ""
         )

@@ -21,6 +21,7 @@ from coord.cli.stdio import show, show_progress
 from coord.disk import RealFile
 from coord.etcd.files.from_etcd import joined
 from coord.etcd.files.to_etcd import write_etcd
+from coord.helpers.shell import for_shell
 from coord.limits import MIB
 from coord.tools.bucket.url import is_url, parse_url
 from coord.tools.errors import CommandError, bad_arguments, file_errors
@@ -36,7 +37,7 @@ def _new_object(text: str) -> Iterator[BinaryIO]:
     if url.is_folder:
         raise bad_arguments(
             "the URL of --etcd must end in a file name, not in a folder",
-            f"for example: coord export --etcd={url.beside('etcd.snapshot')}",
+            f"for example: coord export --etcd={for_shell(url.beside('etcd.snapshot'))}",
         )
     storage = storage_of(url)
     storage.check_bucket(url)

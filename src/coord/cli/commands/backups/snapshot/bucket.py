@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import io
-import shlex
 import shutil
 import tempfile
 from collections.abc import Iterator
@@ -15,6 +14,7 @@ from attrs import evolve, frozen
 from coord.cli.output.rows import human_bytes
 from coord.cli.stdio import show_message, show_progress
 from coord.errors import DamageError
+from coord.helpers.shell import for_shell
 from coord.store.offline.policy import Policy
 from coord.tools.bucket.failures import DeniedError, MissingError, OddNameError
 from coord.tools.bucket.names import Named, backups_among, highest, newest
@@ -39,7 +39,7 @@ def storage_of(url: BucketUrl, silence_s: float = 0) -> Storage:
 
 def list_hint(folder: str) -> str:
     """Return a hint for an error message, with the command that lists the backups in `folder`."""
-    return f"to choose from the backups there, run: coord snapshot list {shlex.quote(folder)}"
+    return f"to choose from the backups there, run: coord snapshot list {for_shell(folder)}"
 
 
 @contextmanager

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import io
 import random
-import shlex
 import sys
 import tempfile
 from collections.abc import Iterator
@@ -20,6 +19,7 @@ from coord.errors import DamageError
 from coord.etcd.files.bolt_pages import is_like_meta
 from coord.etcd.files.bolt_reader import open_bolt, size_of
 from coord.etcd.files.from_etcd import Counts, EtcdSnapshot, EtcdView
+from coord.helpers.shell import for_shell
 from coord.limits import MIB
 from coord.mvcc.auth.rows import StoredAuth
 from coord.mvcc.backend import Table
@@ -88,7 +88,7 @@ def open_snapshot(name: str | Stored, *, is_checked: bool = True) -> Iterator[tu
     path = Path(name)
     if path.is_dir():
         has_backups = bool(backups_among(one.name for one in path.glob("*")))
-        recover = f"if it is a node's data directory, inspect it with: coord recover --show {shlex.quote(name)}"
+        recover = f"if it is a node's data directory, inspect it with: coord recover --show {for_shell(name)}"
         hint = list_hint(name) if has_backups else recover
         raise CommandError(f"{name} is a directory, not a snapshot file", hint=hint)
     with path.open("rb") as file, pointing_to_list(str(path.parent)) if backups_among([path.name]) else nullcontext():
@@ -147,7 +147,7 @@ def _refuse_foreign(name: str, start: bytes, file: str) -> None:
         raise CommandError(f"{name} is not a snapshot: {packing.description}", hint=hint)
     for offset, magic, what, remedy in _FOREIGN:
         if start.startswith(magic, offset):
-            raise CommandError(f"{name} is not a snapshot: {what}", hint=remedy.format(shlex.quote(file)))
+            raise CommandError(f"{name} is not a snapshot: {what}", hint=remedy.format(for_shell(file)))
 
 
 def read_etcd(file: BinaryIO, name: str, *, is_checked: bool) -> EtcdSnapshot | None:
