@@ -79,59 +79,47 @@ def test_an_output_may_be_larger_than_any_record(monkeypatch: pytest.MonkeyPatch
         read(json.dumps([{"key": "a", "flags": 0, "value": "AAAA" * 300}]))
 
 
+EXPORTED = {"key": "app/salt", "value": "c2VjcmV0", "create_revision": 2, "mod_revision": 2, "version": 1}
+
+
 @pytest.mark.parametrize(
-    ("text", "pairs"),
+    "text",
     [
-        (lines(*OF_CONSUL), PAIRS),
-        (lines(*ANSWER["kvs"]), PAIRS),
-        (json.dumps(ANSWER["kvs"], indent=2), PAIRS),
-        (lines({"key": "a", "flags": 0, "value": "YSBiCmMK"}), {b"a": b"a b\nc\n"}),
-        (lines({"key": "a", "flags": None, "value": "Yg=="}), {b"a": b"b"}),
-        ('[{"key": "a", "flags": "0", "value": "Yg=="}]', {b"a": b"b"}),
-        (lines({"key": "a", "flags": 0, "value": "/w=="}), {b"a": b"\xff"}),
-        (lines(*reversed(OF_CONSUL)), PAIRS),
-        (lines({"key": "a", "flags": 0, "value": None}), {b"a": b""}),
+        lines(*OF_CONSUL),
+        lines(*ANSWER["kvs"]),
+        lines(ANSWER["kvs"][1]),
+        json.dumps(ANSWER["kvs"], indent=2),
+        lines({"key": "a", "flags": None, "value": "Yg=="}),
+        lines({"key": "a", "flags": 0, "value": "5432"}),
+        '[{"key": "a", "flags": "0", "value": "Yg=="}]',
+        lines({"key": "YQ==", "value": "Yg==", "mod_revision": 2}),
+        lines(EXPORTED | {"key": "cfg/a"}, EXPORTED, sort_keys=True),
     ],
 )
-def test_single_records_are_decoded_with_a_warning(text: str, pairs: dict[bytes, bytes]) -> None:
-    found, _, said = read(text)
-    assert (found, ". They are decoded from Base64" in said) == (pairs, True)
+def test_single_records_that_may_be_base64_are_refused(text: str) -> None:
+    with pytest.raises(CommandError, match="may be text or Base64: nothing was written") as refused:
+        read(text)
+    assert "import the whole output" in refused.value.hint
+    assert ("jq -c '.[] | {key" in refused.value.hint) == text.startswith("[")
 
 
 @pytest.mark.parametrize(
     ("records", "warning"),
     [
         ([{"key": "YQ==", "value": "Yg==", "create_revision": 2, "mod_revision": 2, "version": 1}], ""),
+        ([EXPORTED], ""),
         ([{"key": "YQ==", "value": "Yg=="}], ""),
         ([{"count": 1, "key": "a", "value": "Yg=="}], "ignoring the unknown field 'count'"),
         ([{"key": "a", "flags": "rw", "value": "Yg=="}], "ignoring the unknown field 'flags'"),
         ([{"key": "a/b", "mod_revision": 2, "value": "Yg=="}], ""),
         ([{"key": "a", "flags": 0, "value": "db.internal"}, {"key": "b", "flags": 0, "value": ""}], ""),
-        (
-            [{"key": "a", "flags": 0, "value": "5432"}, {"key": "b", "flags": 0, "value": ""}],
-            ". They are imported as plain text. To decode",
-        ),
-        (
-            [OF_CONSUL[1], *({"key": key, "flags": 0, "value": "red"} for key in "ab")],
-            "because line 2 is not valid Base64",
-        ),
     ],
-    ids=["coord", "by hand", "count", "other flags", "sorted", "decoded", "a number", "a secret among text"],
+    ids=["coord", "an export", "by hand", "count", "other flags", "sorted", "decoded"],
 )
 def test_text_stays_text(records: list[dict[str, Any]], warning: str) -> None:
     found, _, said = read(lines(*records))
     assert found == {record["key"].encode(): record["value"].encode() for record in records}
     assert warning in said if warning else not said
-
-
-@pytest.mark.parametrize(
-    ("value", "advice"),
-    [("Yg==", "as plain text, use jq -c '.[] | {key, value, lease}'"), ("AAEC", "use jq '.[].flags = 0'")],
-)
-def test_the_advice_for_a_list_with_quoted_flags_fits_a_list(value: str, advice: str) -> None:
-    said = read(json.dumps([{"key": "a", "flags": "0", "value": value}]))[2]
-    assert "flags is not a number" in said
-    assert said.endswith(advice)
 
 
 def test_a_field_that_names_its_base64_is_never_in_doubt() -> None:
@@ -151,15 +139,9 @@ def test_what_is_lost_is_said() -> None:
     )
 
 
-@pytest.mark.parametrize("text", [json.dumps(ANSWER | {"kvs": ANSWER["kvs"][1:2]}), lines(ANSWER["kvs"][1])])
-def test_keys_without_values_empty_no_key(text: str) -> None:
+def test_keys_without_values_empty_no_key() -> None:
     with pytest.raises(CommandError, match="f has keys, but no values: nothing was written"):
-        read(text)
-
-
-def test_a_key_that_comes_twice_only_once_it_is_decoded_is_refused() -> None:
-    with pytest.raises(CommandError, match=r"f has the key .?cfg/a.? twice"):
-        read(lines({"key": "cfg/a", "value": ""}, ANSWER["kvs"][0]))
+        read(json.dumps(ANSWER | {"kvs": ANSWER["kvs"][1:2]}))
 
 
 @pytest.mark.parametrize(

@@ -1,7 +1,7 @@
 """Parses keys and values from the output of `coord export`, `consul kv export` and `etcdctl get -w json`.
 
-Consul and etcd put Base64 in the same fields in which coord puts plain text. So the format is recognized from the other
-fields of each record.
+Consul and etcd put Base64 in the same fields in which coord puts plain text. Only their whole output shows that, so a
+single record is never decoded.
 """
 
 from __future__ import annotations
@@ -20,11 +20,13 @@ from coord.tools.quoting import quote
 
 _FIELDS: Final = ("key", "key_base64", "value", "value_base64", "lease", "create_revision", "mod_revision", "version")
 """The fields of a record that `coord export` prints."""
+_EXPORTED: Final = ("key", "value", "create_revision", "mod_revision", "version")
+"""The fields that `coord export` prints for every key and value that are text, in its order."""
 _FIELDS_MAX: Final = 100
 _SHOWN_MAX: Final = 100
 _ANSWER_FIELDS: Final = ("header", "kvs", "more", "count")
 _ANSWER: Final = re.compile(rf'{{\s*"({"|".join(_ANSWER_FIELDS)})"')
-_BASE64: Final = re.compile(rb"[A-Za-z0-9+/]*={0,2}")
+_BASE64: Final = re.compile(r"[A-Za-z0-9+/]*={0,2}")
 _NO_OBJECT: Final = "is not a JSON object with the fields key and value"
 _Item = dict[str, Any]
 
@@ -39,35 +41,6 @@ class _Tool:
 
 _ETCD: Final = _Tool("'etcdctl get -w json'", ("key", "value"))
 _CONSUL: Final = _Tool("'consul kv export'", ("value",))
-
-
-@define
-class _CutOut:
-    """Individual etcd or Consul records that were extracted from that tool's output, typically with jq.
-
-    They may still be in Base64, or jq may have decoded them, and earlier releases read them as text. A single record
-    does not show which, because `true` and `5432` are valid Base64 too. So the records are kept undecoded until the
-    whole file has been read.
-    """
-
-    pairs: dict[bytes, bytes] = field(factory=dict)
-    text_line: int = 0
-    """The line number of the first record that is not valid Base64, or 0."""
-    valueless_line: int = 0
-    has_base64: bool = False
-    is_convincing: bool = False
-    """True if some record is very unlikely to be plain text, for example because it has Base64 padding."""
-    is_in_list: bool = False
-
-    def note(self, encoded: list[bytes], line: int, *, has_value: bool) -> None:
-        """Use one record's possibly `encoded` fields to update the evidence on whether the records are Base64."""
-        if not has_value:
-            self.valueless_line = self.valueless_line or line
-        if not all(len(one) % 4 == 0 and _BASE64.fullmatch(one) for one in encoded):
-            self.text_line = self.text_line or line
-            return
-        self.has_base64 |= any(encoded)
-        self.is_convincing = self.is_convincing or not has_value or any(map(_is_hardly_text, encoded))
 
 
 def read_pairs(file: BinaryIO, name: str, warn: Callable[[list[str]], None]) -> tuple[dict[bytes, bytes], int]:
@@ -87,7 +60,6 @@ class _Reader:
     warn: Callable[[list[str]], None]
     pairs: dict[bytes, bytes] = field(factory=dict)
     leased: int = 0
-    _cut_out: dict[_Tool, _CutOut] = field(factory=dict)
     _known: set[str] = field(factory=lambda: set(_FIELDS))
     _size_bytes: int = 0
     _has_values: bool = False
@@ -101,10 +73,7 @@ class _Reader:
             elif _ANSWER.match(ahead):
                 self._read_answer()
             else:
-                item = self._item(self.text.value())
-                self._add_single(item, _tool_of(item))
-        for tool, records in self._cut_out.items():
-            self._settle(tool, records)
+                self._add_single(self._item(self.text.value()))
         if self.pairs and not self._has_values:
             raise CommandError(
                 f"{self.text.name} has keys, but no values: nothing was written",
@@ -125,9 +94,7 @@ class _Reader:
                 )
                 raise self.text.wrong("is in a list, and does not show whether its value is text or Base64", hint)
             else:
-                self._add_single(item, tool)
-                if tool:
-                    self._cut_out[tool].is_in_list = True
+                self._add_single(item, is_in_list=True)
 
     def _read_answer(self) -> None:
         """Read a whole range response from `etcdctl get -w json`, record by record, since they are all on one line."""
@@ -145,7 +112,7 @@ class _Reader:
         item = self._item(tuple(fields))
         if item.keys() - _ANSWER_FIELDS or item.get("kvs"):
             # The object is not an etcd range response after all, but a single key's record that has a similar field.
-            self._add_single(item, _tool_of(item))
+            self._add_single(item)
         elif not count and _is_set(item.get("count")):
             raise self.text.wrong("has a count of keys, but not the keys", "export the keys without --count-only")
         elif item.get("more"):
@@ -161,32 +128,41 @@ class _Reader:
 
     def _add(self, item: _Item, tool: _Tool | None) -> None:
         """Add a record whose encoding is known: Base64 as `tool` writes it, or coord's format if `tool` is None."""
-        self._keep(self.pairs, item, *self._pair(item, tool, tool.encoded if tool else ()))
+        self._keep(item, *self._pair(item, tool))
 
-    def _add_single(self, item: _Item, tool: _Tool | None) -> None:
-        if tool is None:
-            self._add(item, None)
-            return
-        records = self._cut_out.setdefault(tool, _CutOut())
-        key, value = self._pair(item, tool, ())
-        encoded = [key, value] if "key" in tool.encoded else [value]
-        records.note(encoded, self.text.line, has_value=item.get("value") is not None)
-        self._keep(records.pairs, item, key, value)
+    def _add_single(self, item: _Item, *, is_in_list: bool = False) -> None:
+        """Add a record as text, unless it could be one of etcd or Consul that is still in Base64.
 
-    def _pair(self, item: _Item, tool: _Tool | None, encoded: tuple[str, ...]) -> tuple[bytes, bytes]:
+        Nothing shows whether jq has decoded such a record, because `true` and `5432` are valid Base64 too.
+        """
+        tool = _tool_of(item)
+        if tool is _CONSUL and item.get("value") is None:
+            item["value"] = ""  # a folder
+        if tool is not None and _may_be_encoded(item, tool):
+            each = ".[] | " if is_in_list else ""
+            hint = (
+                f"if the records are in Base64, import the whole output of {tool.name} without editing it. If they "
+                f"are text, as from 'coord export', first pipe them through jq -c '{each}{{key, value, lease, "
+                "key_base64, value_base64} | del(.[] | nulls)'"
+            )
+            raise self.text.wrong(f"looks like a single record of {tool.name}, and may be text or Base64", hint)
+        self._add(item, None)
+
+    def _pair(self, item: _Item, tool: _Tool | None) -> tuple[bytes, bytes]:
+        encoded = tool.encoded if tool else ()
         is_empty = tool is not None and item.get("value") is None
         self._has_values |= not is_empty or tool is _CONSUL
         try:
             return _bytes_of(item, "key", encoded), b"" if is_empty else _bytes_of(item, "value", encoded)
         except ValueError as error:
-            hint = f"import the output of {tool.name} without editing it" if tool and encoded else EXAMPLE
+            hint = f"import the output of {tool.name} without editing it" if tool else EXAMPLE
             raise self.text.wrong(str(error), hint) from None
 
-    def _keep(self, pairs: dict[bytes, bytes], item: _Item, key: bytes, value: bytes) -> None:
+    def _keep(self, item: _Item, key: bytes, value: bytes) -> None:
         text = self.text
         if not key:
             raise text.wrong("has an empty key")
-        if key in pairs:
+        if key in self.pairs:
             raise text.wrong("has a duplicate key", f"the key is {quote(key[:_SHOWN_MAX])}")
         # S42: nothing is dropped silently, so warn once about each unknown field of the records.
         for unknown in sorted(item.keys() - self._known):
@@ -200,46 +176,19 @@ class _Reader:
         if _is_set(item.get("lease")):
             self.leased += 1
             return
-        pairs[key] = value
+        self.pairs[key] = value
         self._size_bytes += len(key) + len(value)
         if self._size_bytes > IMPORT_BYTES_MAX:
             raise too_large(text.name)
-
-    def _settle(self, tool: _Tool, records: _CutOut) -> None:
-        """Decide whether records that were extracted from `tool`'s output, say with jq, are still Base64, and add them.
-
-        Warn if they could be read both as Base64 and as plain text.
-        """
-        about = f"{self.text.name} contains records that were extracted from the output of {tool.name}"
-        each = ".[] | " if records.is_in_list else ""
-        remedy = "import the whole output"
-        if records.is_in_list and tool is _CONSUL:
-            about = f"{self.text.name} contains edited records from {tool.name} (flags is not a number)"
-            remedy = "use jq '.[].flags = 0'"
-        if is_encoded := records.is_convincing and not records.text_line:
-            as_text = f"jq -c '{each}{{key, value, lease}}'"
-            self.warn([f"{about}. They are decoded from Base64. To import them as plain text, use {as_text}"])
-        elif records.valueless_line:
-            raise self.text.wrong("has no value", EXAMPLE, records.valueless_line)
-        elif records.has_base64:
-            why = f", because line {records.text_line} is not valid Base64" if records.text_line else ""
-            self.warn([f"{about}. They are imported as plain text{why}. To decode them from Base64, {remedy}"])
-        for key, value in records.pairs.items():
-            name = b64decode(key) if is_encoded and "key" in tool.encoded else key
-            if name in self.pairs:
-                text = f"{self.text.name} has the key {quote(name[:_SHOWN_MAX])} twice: nothing was written"
-                raise CommandError(text, status=EXIT_INPUT)
-            self.pairs[name] = b64decode(value) if is_encoded else value
 
 
 def _tool_of(item: _Item) -> _Tool | None:
     """Return the tool (etcdctl or Consul) that seems to have printed a record, or None for coord's own format."""
     if "key_base64" in item or "value_base64" in item:
         return None
-    if "mod_revision" in item:
-        # coord and etcd use the same field names, but coord prints `value` before `mod_revision`, and etcd after it.
-        first = next(name for name in item if name in ("value", "mod_revision"))
-        return None if first == "value" else _ETCD
+    if "mod_revision" in item or "create_revision" in item:
+        # coord and etcd use the same field names. Only a line that begins as `coord export` prints it is surely text.
+        return None if tuple(item)[: len(_EXPORTED)] == _EXPORTED else _ETCD
     # Consul's records have a numeric `flags` field. A converter or a spreadsheet may have quoted that number, or left a
     # zero empty.
     flags = item.get("flags") or 0
@@ -251,13 +200,10 @@ def _is_set(number: object) -> bool:
     return bool(str(number or "").strip("0"))
 
 
-def _is_hardly_text(base64: bytes) -> bool:
-    """Return True if a valid Base64 string is unlikely to be plain text: it is padded, or decodes to printable text.
-
-    An ordinary word that happens to be valid Base64 decodes to random bytes.
-    """
-    decoded = b64decode(base64).decode("utf-8", "surrogateescape")
-    return base64.endswith(b"=") or (bool(decoded) and "".join(decoded.split()).isprintable())
+def _may_be_encoded(item: _Item, tool: _Tool) -> bool:
+    """Return True if the fields that `tool` encodes are all valid Base64, and not all empty."""
+    texts = [item.get(name) or "" for name in tool.encoded]
+    return any(texts) and all(isinstance(one, str) and not len(one) % 4 and _BASE64.fullmatch(one) for one in texts)
 
 
 def _bytes_of(item: _Item, name: str, encoded: tuple[str, ...]) -> bytes:
