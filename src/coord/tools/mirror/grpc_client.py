@@ -5,6 +5,7 @@ from __future__ import annotations
 import socket
 from collections.abc import Iterator
 from http.client import HTTPException
+from struct import Struct
 from typing import Any, Final
 from urllib.parse import unquote
 
@@ -23,6 +24,11 @@ from coord.limits import MIB
 _WINDOW_BYTES: Final = 4 * MIB
 _PREFIX_BYTES: Final = 5
 """The size of the header before each gRPC message: a compression flag and a four-byte length."""
+_FRAME_HEADER_BYTES: Final = 9
+_GOAWAY_TYPE: Final = 7
+_GOAWAY: Final = Struct(">II")
+"""The start of a GOAWAY frame's payload: the last stream that the server will answer, and an error code."""
+_STREAM_ID_MASK: Final = 2**31 - 1
 
 
 class GrpcConnection:
@@ -35,6 +41,10 @@ class GrpcConnection:
         self._http.initiate_connection()
         self._http.update_settings({SettingCodes.INITIAL_WINDOW_SIZE: _WINDOW_BYTES})
         self._http.increment_flow_control_window(_WINDOW_BYTES)
+        self._received = bytearray()
+        self._last_stream = _STREAM_ID_MASK
+        """The last stream that the server will answer. A GOAWAY lowers it."""
+        self._is_going_away = False
 
     def call(self, path: str, body: dict[str, Any], token: str, bytes_max: int) -> Iterator[dict[str, Any]]:
         """Make a call, and yield its responses in the gateway's stream format: `{"result": …}` or `{"error": …}`.
@@ -64,6 +74,8 @@ class GrpcConnection:
     def _exchange(
         self, method: str, token: str, unsent: bytes
     ) -> Iterator[events.DataReceived | events.ResponseReceived | events.TrailersReceived]:
+        if self._is_going_away:
+            raise ConnectionResetError("it takes no more calls on this connection")
         http = self._http
         stream = self._http.get_next_available_stream_id()
         headers = {
@@ -85,16 +97,42 @@ class GrpcConnection:
             self._sock.sendall(http.data_to_send())
             if not (received := self._sock.recv(MIB)):
                 raise ConnectionResetError("it closed the connection")
-            for event in http.receive_data(received):
+            for event in self._events(received):
                 if isinstance(event, events.DataReceived):
                     http.acknowledge_received_data(event.flow_controlled_length, event.stream_id)
                 if is_ended or getattr(event, "stream_id", stream) != stream:
                     continue
-                if isinstance(event, events.StreamReset | events.ConnectionTerminated):
+                if isinstance(event, events.StreamReset):
                     raise ConnectionResetError("it aborted the call")
                 if isinstance(event, events.DataReceived | events.ResponseReceived | events.TrailersReceived):
                     yield event
                 is_ended = isinstance(event, events.StreamEnded)
+            if not is_ended and stream > self._last_stream:
+                raise ConnectionResetError("it aborted the call")
+
+    def _events(self, received: bytes) -> Iterator[events.Event]:
+        """Pass each complete frame to h2, except GOAWAY, and yield the events.
+
+        A server or a proxy that recycles a connection sends a GOAWAY without an error, and still completes the calls
+        that have begun (RFC 9113, 6.8). h2 would refuse every frame after it.
+        """
+        data = self._received
+        data += received
+        while len(data) >= _FRAME_HEADER_BYTES:
+            size = int.from_bytes(data[:3], "big")
+            is_goaway = data[3] == _GOAWAY_TYPE
+            if size > self._http.max_inbound_frame_size or (is_goaway and size < _GOAWAY.size):
+                raise ProtocolError("a frame has an invalid size")
+            if len(data) < (end := _FRAME_HEADER_BYTES + size):
+                return
+            frame = bytes(data[:end])
+            del data[:end]
+            if is_goaway:
+                last_stream, error_code = _GOAWAY.unpack_from(frame, _FRAME_HEADER_BYTES)
+                self._last_stream = 0 if error_code else last_stream & _STREAM_ID_MASK
+                self._is_going_away = True
+            else:
+                yield from self._http.receive_data(frame)
 
 
 def _message_name(method: str) -> str:
