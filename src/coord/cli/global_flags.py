@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 import os
+import sys
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from importlib import import_module
@@ -168,7 +169,7 @@ class Settings:
                 status=EXIT_FEATURE,
                 hint=f"for this command, --write-out must be one of {', '.join(_formats_with(method))}",
             )
-        printer: Printer = made(self.hex, value_only) if self.format == "simple" else made()
+        printer: Printer = made(self.hex, value_only, sys.stdout.isatty()) if self.format == "simple" else made()
         return printer
 
     def _check_format(self) -> None:

@@ -3,8 +3,9 @@
 # ruff: noqa: D102  # `Printer` documents the methods
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Iterator, Sequence
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from attrs import frozen
 
@@ -20,6 +21,7 @@ from coord.cli.output.printer import (
 )
 from coord.cli.output.table import align
 from coord.client import responses as r
+from coord.helpers.printable import printable
 from coord.helpers.shell import for_shell
 from coord.tools.quoting import quote
 from coord.types import KeyValue, LeaseId, PermissionType, prefix_end
@@ -27,13 +29,21 @@ from coord.types import KeyValue, LeaseId, PermissionType, prefix_end
 if TYPE_CHECKING:
     from coord.client.recipes.views.discovery.instances import Instance
 
+_CONTROLS: Final = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069\udc80-\udcff]+")
+"""Matches control characters other than tab and line feed, those that reorder text, and bytes that are not UTF-8.
+`printable` alone would also escape the spaces and joiners that ordinary text has in many languages."""
+
 
 @frozen
 class SimplePrinter:
-    """Prints keys and values as raw bytes, or as hexadecimal escapes with `hex`. `value_only` omits the keys."""
+    """Prints keys and values as raw bytes, or as hexadecimal escapes with `hex`. `value_only` omits the keys.
+
+    With `is_for_terminal`, control characters are escaped, except for tabs and for the line breaks of a value.
+    """
 
     hex: bool = False
     value_only: bool = False
+    is_for_terminal: bool = False
 
     def put(self, response: r.PutResponse) -> bytes:
         return b"OK\n" + self._pairs([response.prev_kv] if response.prev_kv else [])
@@ -182,13 +192,16 @@ class SimplePrinter:
         out = []
         for pair in pairs:
             if not self.value_only:
-                out.append(self._data(pair.key))
-            out.append(self._data(pair.value))
+                out.append(self._data(pair.key, b"\\n"))
+            out.append(self._data(pair.value, b"\n"))
         return b"".join(out)
 
-    def _data(self, data: bytes) -> bytes:
+    def _data(self, data: bytes, line_break: bytes) -> bytes:
         if self.hex:
             return b"".join(b"\\x%02x" % byte for byte in data) + b"\n"
+        if self.is_for_terminal:
+            text = data.replace(b"\n", line_break).decode("utf-8", "surrogateescape")
+            data = _CONTROLS.sub(lambda found: printable(found[0]), text).encode()
         return data + b"\n"
 
 
