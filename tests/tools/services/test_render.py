@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import json
 import os
 import socket
@@ -22,6 +23,7 @@ from coord.tools.errors import CommandError
 from coord.tools.services import renderer
 from coord.tools.services.target import Target
 from coord.tools.services.template import Template
+from coord.types import KeyValue
 from tests.cli.runners import clean_environ, run_here
 
 
@@ -328,6 +330,102 @@ def test_an_instance_adds_no_line_and_no_statement(client, render):
     _, said, content = render("{% for i in service('web') %}{{ i }} {{ i.port }} {{ i.metadata.zones[0] }}{% endfor %}")
     assert content == "h:1 1 a b"
     assert "h:3;more" in said
+
+
+def with_metadata(tmp_path, source, text):
+    """Render `source` for an instance `i`, whose metadata `m` has `text` in several places."""
+    metadata = {"x": text, "zone": "a", "tags": [text], "items": text, "named": {text: 1}}
+    value = json.dumps({"address": "h:1", "metadata": metadata}).encode()
+    kvs = [KeyValue(key=b"web/instance/1", value=value, create_revision=1, mod_revision=1, version=1, lease=1)]
+    loop = "{% for i in service('web') %}{% set m = i.metadata %}" + source + "{% endfor %}"
+    (tmp_path / "template").write_text(loop)
+    return Template(tmp_path / "template", print).render(lambda *_: kvs).decode()
+
+
+@pytest.mark.parametrize(
+    "source",
+    [
+        *(
+            "{{ " + expression + " }}"
+            for expression in (
+                *("m.x", "m.items", "m.get('x')", "m.tags[0]", "m", "m.tags", "m.values()", "[i]", "m.x[1:]"),
+                *("'a' ~ m.x", "'a' + m.x", "m.x * 2", "'%s' % m.x", "'%s %s' % (1, m.x)", "'%(x)s' % m"),
+                *("'{}'.format(m.x)", "'{a}'.format(a=m.x)", "m.x.upper()", "m.x.split(',')[0]", "','.join(m.tags)"),
+                *("','.join(m.tags | select)", "m.x | default('')", "m.tags | first", "(m.zone | upper) ~ m.x"),
+            )
+        ),
+        "{% for name in m.named %}{{ name }}{% endfor %}",
+        "{% for one in m.x %}{{ one }}{% endfor %}",
+        "{% for one in service('web') | map(attribute='metadata.x') %}{{ one }}{% endfor %}",
+        "{% macro show(x) %}{{ x }}{% endmacro %}{{ show(m.x) }}",
+    ],
+)
+def test_unsafe_metadata_is_not_printed_without_a_filter(tmp_path, source):
+    assert with_metadata(tmp_path, source, "a-b")
+    with pytest.raises(CommandError, match=r"template:1: the metadata .* without a filter"):
+        with_metadata(tmp_path, source, "a;b")
+
+
+@pytest.mark.parametrize(
+    ("source", "text"),
+    [
+        ("{{ i }} {{ m.zone }} {{ 'server ' ~ i ~ ';' }} {{ '%s;' % i }}", "h:1 a server h:1; h:1;"),
+        ("{{ '%(zone)s;' % m }} {{ m.zone ~ ';' }} {{ '{};'.format(m.zone) }}", "a; a; a;"),
+        ("{{ m.x | tojson }} {{ m.items | tojson }} {{ m.tags | tojson }}", '"a;b" "a;b" ["a;b"]'),
+        ("{{ m.x | safe }} {{ m.x | string }} {{ m.x | urlencode }} {{ m.tags | join }}", "a;b a;b a%3Bb a;b"),
+        ("{% set x = m.x | default('') | tojson %}{{ x ~ ';' }} {{ ('-' ~ m.x) | tojson }}", '"a;b"; "-a;b"'),
+        ("{% filter tojson %}{{ m.x }}{% endfilter %} {% set x | upper %}{{ m.x }}{% endset %}{{ x }}", '"a;b" A;B'),
+        ("{% macro show(x) %}{{ x | tojson }}{% endmacro %}{{ show(m.x) }}", '"a;b"'),
+        ("{{ m.x == 'a;b' }} {{ m.x.split(';')[1] }} {% if ';' not in m.x %}{{ m.x }}{% endif %}", "True b "),
+    ],
+)
+def test_unsafe_metadata_can_be_filtered_and_compared(tmp_path, source, text):
+    assert with_metadata(tmp_path, source, "a;b") == text
+
+
+@pytest.mark.parametrize("character", ";{}#\"'")
+def test_unsafe_metadata_keeps_the_old_file(client, render, character):
+    client.lease_grant(600, lease=1)
+    client.put("web/instance/1", json.dumps({"address": "h:1", "metadata": {"x": character}}).encode(), lease=1)
+    client.put("app/a", character.encode())
+    assert render("{{ service('web')[0].metadata.x }}")[::2] == (1, "old")
+    assert render("{{ service('web')[0] }} {{ key('app/a') }}")[::2] == (0, f"h:1 {character}")
+
+
+@pytest.mark.parametrize(("flags", "mode"), [([], 0o600), (["--mode=666"], 0o666), (["--mode", "0640"], 0o640)])
+def test_only_a_new_file_gets_the_mode_whatever_the_umask(render, flags, mode):
+    Path("file").chmod(0o604)
+    assert render("first", *flags)[0] == 0
+    assert Path("file").stat().st_mode & 0o777 == 0o604
+    Path("file").unlink()
+    assert render("second", *flags)[0] == 0
+    assert Path("file").stat().st_mode & 0o777 == mode
+
+
+@pytest.mark.parametrize("mode", ["", "64", "888", "4755", "u+r"])
+def test_a_wrong_mode_is_refused(render, mode):
+    status, said, content = render("new", f"--mode={mode}")
+    assert (status, content) == (1, "old")
+    assert "three octal digits" in said
+
+
+@pytest.mark.parametrize(
+    ("calls", "step"),
+    [(["os.open", "os.unlink"], "directory"), (["os.fchown"], "owner"), (["pathlib.Path.replace"], "rename")],
+)
+def test_the_step_that_failed_is_named(tmp_path, monkeypatch, calls, step):
+    def refuse(*_):  # permissions do not stop root
+        raise OSError(errno.EPERM, "Not permitted")
+
+    (tmp_path / "file").write_text("old")
+    with monkeypatch.context() as patch:
+        for call in calls:
+            patch.setattr(call, refuse)
+        with pytest.raises(CommandError, match="Not permitted") as failure:
+            trio.run(Target(tmp_path / "file", "", [], 60, print).update, b"new")
+    said = failure.value.text.replace(str(tmp_path), "")
+    assert [word for word in ("directory", "owner", "rename") if word in said] == [step]
+    assert [path.read_text() for path in tmp_path.iterdir()] == ["old"]
 
 
 def test_all_reads_are_at_one_revision(client, render, monkeypatch):

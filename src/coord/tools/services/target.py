@@ -10,8 +10,8 @@ import shlex
 import signal
 import stat
 import sys
-from collections.abc import Callable, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import AbstractContextManager, contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
@@ -25,6 +25,8 @@ from coord.tools.guardian.process import kill
 from coord.tools.services.status import Status
 
 FILE_VARIABLE: Final = "COORD_RENDER_FILE"
+MODE: Final = 0o600
+"""The default mode of a new file. Keys often hold passwords, which the cluster lets only some users read."""
 _ACL: Final = "system.posix_acl_access"
 _OF_CONTENT: Final = ("security.ima", "security.evm")
 """Extended attributes that hold checksums or signatures of the old file, and so must not be copied to the new one."""
@@ -35,6 +37,7 @@ class Target:
     """The output file of `coord render`.
 
     `check` is a shell command that validates new content, and `command` runs after the file changes. Both may be empty.
+    `mode` is for a file that does not exist yet.
     """
 
     _path: Path
@@ -42,6 +45,7 @@ class Target:
     _command: Sequence[str]
     _timeout_s: float
     _report: Callable[[str], None]
+    _mode: int = MODE
     changed_at: float = field(default=-math.inf, init=False)
     """The trio time at which the output file was last replaced, or the reload command last ended. The minimum pause
     before the next rendering or retry counts from it."""
@@ -106,16 +110,52 @@ class Target:
         # because some checks depend on that.
         part = self._path.with_name(f".{secrets.token_hex(4)}.{self._path.name}")
         try:
-            _write(part, content, self._path if self._path.exists() else None)
+            self._write(part, content)
             if self._check:
                 words = ["/bin/sh", "-c", self._check.replace("{}", shlex.quote(str(part)))]
                 await self._run(words, part, f"{self._path} was not changed, because the check")
             if self._command and not self._due.exists():
-                write_atomically(self._due, "", 0o644)
-            part.replace(self._path)
+                with self._creating():
+                    write_atomically(self._due, "", 0o644)
+            with self._step("cannot rename the new file over it, which fails if it is a mount point of its own"):
+                part.replace(self._path)
             self._is_due = bool(self._command)
         finally:
-            part.unlink(missing_ok=True)
+            # Where the file could not be created, this fails too, and would hide the first error.
+            with suppress(OSError):
+                part.unlink()
+
+    def _write(self, part: Path, content: bytes) -> None:
+        """Create the new file, with the owner, the mode and the ACL of the old one if there is one."""
+        with self._creating():
+            descriptor = os.open(part, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
+        with os.fdopen(descriptor, "wb") as file:
+            mode = self._mode
+            if self._path.exists():
+                old = self._path.stat()
+                with self._step(f"cannot give the new file the old one's owner and group, {old.st_uid}:{old.st_gid}"):
+                    os.fchown(descriptor, old.st_uid, old.st_gid)
+                # Copy the ACL before the mode. On a file with an ACL, the mode's group bits are the ACL mask, so
+                # setting them first would briefly grant those permissions to the file's group.
+                with self._step("cannot give the new file the old one's ACL"):
+                    _copy_attributes(self._path, descriptor)
+                mode = stat.S_IMODE(old.st_mode)
+            with self._step(f"cannot give the new file the mode {mode:o}"):
+                os.fchmod(descriptor, mode)
+            file.write(content)
+            file.flush()
+            os.fsync(descriptor)
+
+    def _creating(self) -> AbstractContextManager[None]:
+        return self._step(f"cannot create a file in the directory {self._path.parent}")
+
+    @contextmanager
+    def _step(self, failure: str) -> Iterator[None]:
+        """Name the step that fails. Somebody who may write the file itself cannot tell that from the system's error."""
+        try:
+            yield
+        except OSError as error:
+            raise CommandError(f"cannot write {self._path}: {failure}: {error.strerror}") from error
 
     async def _run(self, words: Sequence[str], path: Path, subject: str) -> None:
         environ = {**os.environ, FILE_VARIABLE: str(path)}
@@ -134,21 +174,6 @@ class Target:
 
 async def _kill_group(process: trio.Process) -> None:
     kill(-process.pid, signal.SIGKILL)
-
-
-def _write(path: Path, content: bytes, old: Path | None) -> None:
-    """Create a file with the owner, the mode and the ACL of the old one, or else by the umask."""
-    with os.fdopen(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o666 if old is None else 0o600), "wb") as file:
-        if old is not None:
-            status = old.stat()
-            os.fchown(file.fileno(), status.st_uid, status.st_gid)
-            # Copy the ACL before the mode. On a file with an ACL, the mode's group bits are the ACL mask, so setting
-            # them first would briefly grant those permissions to the file's group.
-            _copy_attributes(old, file.fileno())
-            os.fchmod(file.fileno(), stat.S_IMODE(status.st_mode))
-        file.write(content)
-        file.flush()
-        os.fsync(file.fileno())
 
 
 def _copy_attributes(old: Path, new: int) -> None:

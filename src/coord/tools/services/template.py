@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from pathlib import Path
 from random import Random
@@ -25,6 +25,7 @@ from coord.limits import MIB
 from coord.tools.errors import CommandError, file_errors
 from coord.tools.services.addresses import split_address
 from coord.tools.services.status import Status
+from coord.tools.services.unsafe_metadata import FILTERS, Checks, Unsafe, derived, marked
 from coord.types import KeyValue
 
 Read = Callable[[bytes, bool], Sequence[KeyValue]]
@@ -69,6 +70,10 @@ class _TextOrMethod(str):
     _method: Any
 
 
+class _UnsafeOrMethod(_TextOrMethod, Unsafe):
+    """A `_TextOrMethod` whose text is unsafe metadata."""
+
+
 class _UndefinedOrMethod(StrictUndefined):
     """An undefined value for a missing dictionary key that is also the name of a dict method.
 
@@ -82,21 +87,35 @@ class _Sandbox(SandboxedEnvironment):
     """A Jinja2 sandbox in which dictionary keys take precedence over dict methods with the same name.
 
     `a["items"]` is the value of the key "items". It only acts as the method when it is called, even through a variable.
+    Operators and string methods pass on the mark of unsafe metadata.
     """
+
+    intercepted_binops = frozenset("+*%")
 
     def getitem(self, obj: Any, argument: Any) -> Any:
         if not (isinstance(obj, dict) and isinstance(argument, str) and hasattr(obj, argument)):
             return super().getitem(obj, argument)
         if not isinstance(obj.get(argument, ""), str):
             return obj[argument]
-        both = _TextOrMethod(obj[argument]) if argument in obj else _UndefinedOrMethod(obj=obj, name=argument)
+        text = _UnsafeOrMethod if isinstance(obj.get(argument), Unsafe) else _TextOrMethod
+        both = text(obj[argument]) if argument in obj else _UndefinedOrMethod(obj=obj, name=argument)
         both._method = self.getattr(obj, argument)
         return both
 
     def call(self, context: Context, called: Any, /, *arguments: Any, **named: Any) -> Any:
         if isinstance(called, _TextOrMethod | _UndefinedOrMethod):
             called = called._method
-        return super().call(context, called, *arguments, **named)
+        # The sandbox replaces `str.format` by a wrapper.
+        subject = getattr(getattr(called, "__wrapped__", called), "__self__", None)
+        if not isinstance(subject, str):
+            return super().call(context, called, *arguments, **named)
+        # `join` would use up an iterator, such as that of `map`, before it could be searched for marks.
+        arguments = tuple(list(one) if isinstance(one, Iterator) else one for one in arguments)
+        return derived(super().call(context, called, *arguments, **named), subject, *arguments, named)
+
+    def call_binop(self, context: Context, operator: str, left: Any, right: Any) -> Any:
+        result = super().call_binop(context, operator, left, right)
+        return derived(result, left, right) if isinstance(result, str) else result
 
 
 class _AttributesAsItems(NodeTransformer):
@@ -195,9 +214,10 @@ def _load(path: Path) -> jinja2.Template:
     )
     sandbox.policies["json.dumps_kwargs"] = {"sort_keys": True, "default": _for_json}
     sandbox.filters.update({name: _expecting(sandbox.filters[name]) for name in ("default", "d")})
+    sandbox.filters.update(FILTERS)
     sandbox.tests.update({name: _expecting(sandbox.tests[name]) for name in _DEFINED_TESTS})
     try:
-        tree = _AttributesAsItems().visit(sandbox.parse(source.decode("utf-8-sig")))
+        tree = Checks().visit(_AttributesAsItems().visit(sandbox.parse(source.decode("utf-8-sig"))))
         return sandbox.from_string(tree.set_environment(sandbox))
     except TemplateSyntaxError as error:
         raise CommandError(f"{path}:{error.lineno}: {error.message}") from error
@@ -245,7 +265,8 @@ def _service(read: Read, left_out: list[str], name: str) -> list[Upstream]:
     found = []
     for one in view:
         if _PLAIN_ADDRESS.fullmatch(one.address):
-            found.append(Upstream(one.address, *split_address(one.address), _on_one_line(dict(one.metadata))))
+            metadata = marked(_on_one_line(dict(one.metadata)))
+            found.append(Upstream(one.address, *split_address(one.address), metadata))
         elif one.address not in left_out:
             left_out.append(one.address)
     return found

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 from pathlib import Path
 from typing import Final
 
@@ -13,9 +14,15 @@ from coord.cli.global_flags import Settings
 from coord.cli.guarded_command import split_command
 from coord.cli.signals import interrupted_waiting
 from coord.tools.errors import bad_arguments, file_errors
-from coord.tools.services.target import FILE_VARIABLE, Target
+from coord.tools.services.target import FILE_VARIABLE, MODE, Target
 
 _USAGE: Final = "<template> <file> [flags] [-- command [arguments]]"
+
+
+def _mode_text(text: str) -> str:
+    if not re.fullmatch("0?[0-7]{3}", text):
+        raise ValueError("expected three octal digits, such as 640 or 644")
+    return text
 
 
 def _render(line: Parsed, settings: Settings) -> None:
@@ -49,7 +56,7 @@ def _render(line: Parsed, settings: Settings) -> None:
             f"Warning: the --check command has no {{}} placeholder for the new file's path, so it checks the new file "
             f"only if it reads ${FILE_VARIABLE}"
         )
-    target = Target(path, check, command, timeout_s, report)
+    target = Target(path, check, command, timeout_s, report, int(line.text("mode"), 8))
     connection = connected(settings, waits=not line.on("once"))
 
     async def work() -> None:
@@ -75,6 +82,8 @@ render = Command(
       keys("app/")                             the values below a prefix, by the rest of their keys
       service("api")                           the instances, each with address, host, port and metadata
 
+    Metadata with a quote or one of ;{}# must be printed through a filter, such as tojson, or the rendering fails.
+
     The file is replaced atomically. It is left unchanged if the template or the check fails, and during an outage of
     the cluster. If 'coord render' exits before the command has succeeded for a change, the command runs at the next
     start. SIGHUP reloads the template. This needs the library Jinja2.
@@ -82,6 +91,7 @@ render = Command(
     examples="""
     coord render nginx.conf.j2 /etc/nginx/nginx.conf --check 'nginx -t -c {}' -- nginx -s reload
     coord render app.env.j2 app.env --once
+    coord render backends.j2 backends.cfg --mode=644         # for a reader with another account
     """,
     flags=(
         Flag("once", "Render one time, and exit."),
@@ -92,6 +102,13 @@ render = Command(
             "",
             text_value,
             "COMMAND",
+        ),
+        Flag(
+            "mode",
+            "The mode of a new file, such as 644 for other accounts to read. An existing file keeps its mode.",
+            f"{MODE:o}",
+            _mode_text,
+            "MODE",
         ),
         Flag("exec-timeout", "Kill the check or the command after this time.", 30.0, duration_value, "DURATION"),
         Flag(
