@@ -143,10 +143,12 @@ def test_a_transaction_from_windows_runs(server: Server) -> None:
     assert run(server, "get", "saved") == (0, "saved\n1\n")
 
 
-@pytest.mark.parametrize("encoding", ["utf-16", "utf-16-le", "utf-16-be"])
+@pytest.mark.parametrize("encoding", ["utf-16-le", "utf-16-be"])
 @pytest.mark.parametrize("line", ["txn", "user add ann --interactive=false"])
 def test_utf_16_is_refused_with_its_name(line: str, encoding: str) -> None:
-    status, _, error = run_here([*line.split(), "--endpoints=127.0.0.1:1"], clean_environ(), "a\r\n".encode(encoding))
+    status, _, error = run_here(
+        [*line.split(), "--endpoints=127.0.0.1:1"], clean_environ(), "\ufeffa\r\n".encode(encoding)
+    )
     assert status
     assert b"UTF-16" in error
 

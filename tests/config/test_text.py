@@ -9,7 +9,7 @@ import pytest
 
 from coord.config import ServeConfig, load
 from coord.errors import ConfigError
-from coord.helpers.text_file import decode_text
+from coord.helpers.text_file import decode_text, parse_toml
 
 TEXT = 'name = "n1 "\nelection-timeout = "2s "\ninitial-cluster-token = "Zürich"  \nlog-level = "INFO"\n'
 
@@ -51,6 +51,20 @@ def test_encoding_and_line_endings_do_not_change_the_config(data: bytes) -> None
 def test_an_unreadable_file_is_reported_with_the_remedy(data: bytes, message: str) -> None:
     with pytest.raises(ConfigError, match=message):
         read(data)
+
+
+@pytest.mark.limit(20)
+@pytest.mark.parametrize("rest", ["\\n" * 50_000, "\\n" * 50_000 + "\\", '\\"""' * 50_000], ids=["n", "odd", "quotes"])
+def test_an_unclosed_string_with_backslashes_is_refused_at_once(rest: str) -> None:
+    with pytest.raises(ValueError, match="not valid TOML"):
+        parse_toml(f'a = """{rest}')
+
+
+def test_dots_count_after_a_long_string_but_not_inside_it() -> None:
+    string = 'a = """\\"""' + "." * 200 + '\\\\"""\n'
+    assert parse_toml(string) == {"a": '"""' + "." * 200 + "\\"}
+    with pytest.raises(ValueError, match="too many nested"):
+        parse_toml(string + "b." * 200 + "c = 1")
 
 
 def test_whitespace_around_an_environment_variable_is_ignored() -> None:

@@ -10,6 +10,7 @@ from typing import Final, cast
 
 from attrs import define, field
 
+from coord.helpers.text_file import UTF_16, encoding_of
 from coord.limits import KIB, MIB
 from coord.tools.errors import EXIT_INPUT, CommandError
 
@@ -38,7 +39,7 @@ def read_line(bytes_max: int = LINE_BYTES_MAX, *, reads_ahead: bool = True) -> b
     """Return the next line of standard input, including its newline if it has one.
 
     Without `reads_ahead`, it is read byte by byte, so that the rest of the input is left for a command that coord runs.
-    Raises `CommandError` if the line is too long, or is encoded in UTF-16.
+    Raises `CommandError` if the line is too long, or has the byte order mark of UTF-16.
     """
     source = sys.stdin.buffer
     line = (source.raw if isinstance(source, io.BufferedReader) and not reads_ahead else source).readline(bytes_max + 1)
@@ -49,8 +50,7 @@ def read_line(bytes_max: int = LINE_BYTES_MAX, *, reads_ahead: bool = True) -> b
 
 def _as_utf_8(line: bytes) -> bytes:
     """Return a line without a byte order mark. Any line can have one, because files may have been joined."""
-    # UTF-16 without a byte order mark is recognized by the zero byte next to each ASCII character.
-    if line.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)) or b"\0" in line[:2]:
+    if encoding_of(line) == UTF_16:
         hint = "save it as UTF-8; in PowerShell, with Set-Content -Encoding utf8"
         raise CommandError("standard input is encoded in UTF-16, but must be UTF-8", status=EXIT_INPUT, hint=hint)
     return line.removeprefix(codecs.BOM_UTF8)

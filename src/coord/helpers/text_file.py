@@ -1,18 +1,13 @@
-"""Decodes a configuration file, whatever encoding and line ends its editor used."""
+"""Tells the encoding of a text file, and reads a configuration file, whatever line ends its editor used."""
 
 from __future__ import annotations
 
 import codecs
 import re
-import tomllib
 from contextlib import suppress
 from typing import Any, Final
 
-_BYTE_ORDER_MARKS: Final = (
-    (codecs.BOM_UTF8, "utf-8-sig"),
-    (codecs.BOM_UTF16_LE, "utf-16"),
-    (codecs.BOM_UTF16_BE, "utf-16"),
-)
+UTF_16: Final = "utf-16"
 
 _TYPOGRAPHIC: Final = {
     "\u00a0": "a blank",
@@ -24,9 +19,20 @@ _TYPOGRAPHIC: Final = {
 }
 _LINE_DOTS_MAX: Final = 100
 _STRINGS_AND_COMMENTS: Final = re.compile(
-    r"""(?s)"{3}(?:\\.|.)*?"{3,5}|'{3}.*?'{3,5}|"(?:[^"\\\n]|\\.)*+"?|'[^'\n]*+'?|#[^\n]*+"""
+    r"""(?s)"{3}(?:\\.|[^\\])*?(?:"{3,5}|\\?\Z)|'{3}.*?'{3,5}|"(?:[^"\\\n]|\\.)*+"?|'[^'\n]*+'?|#[^\n]*+"""
 )
+"""Each character can match in only one way, and an unclosed string matches too. Otherwise the time would double with
+each backslash in such a string."""
 _ASSIGNMENT: Final = re.compile(r"""\s*["']?([\w-]+)["']?\s*=""")
+
+
+def encoding_of(head: bytes) -> str:
+    """Return the codec for a file that begins with `head`. The codec drops the byte order mark.
+
+    Only that mark counts. Windows PowerShell's `>` writes UTF-16 with it. `json.detect_encoding` would also guess from
+    zero bytes, with which a log begins if it was truncated while a node wrote to it.
+    """
+    return UTF_16 if head.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)) else "utf-8-sig"
 
 
 def decode_text(data: bytes) -> str:
@@ -34,11 +40,10 @@ def decode_text(data: bytes) -> str:
 
     Raises `ValueError`, with advice for the user, if the file cannot be decoded.
     """
-    encoding = next((encoding for mark, encoding in _BYTE_ORDER_MARKS if data.startswith(mark)), "utf-8")
     try:
-        text = data.decode(encoding)
+        text = data.decode(encoding_of(data))
     except UnicodeDecodeError as error:
-        line = data.count(b"\n", 0, error.start) + 1
+        line = error.object.count(b"\n", 0, error.start) + 1
         raise ValueError(f"line {line} is not valid UTF-8; save the file as UTF-8") from None
     if "\0" in text:
         raise ValueError(
@@ -50,6 +55,8 @@ def decode_text(data: bytes) -> str:
 
 def parse_toml(text: str) -> dict[str, Any]:
     """Parse the TOML of a settings, profile or users file. Raises `ValueError`, which never quotes a value."""
+    import tomllib  # imported here, because every command imports this module, and few read TOML
+
     # Guard against deeply nested input: `tomllib` recurses into lists and tables, and needs memory that is quadratic in
     # the number of parts of a dotted key.
     if all(line.count(".") <= _LINE_DOTS_MAX for line in _STRINGS_AND_COMMENTS.sub("", text).split("\n")):

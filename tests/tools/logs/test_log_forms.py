@@ -47,7 +47,8 @@ FORMS = {
     "no last end": TEXT.strip().encode(),
     "crlf": TEXT.replace("\n", "\r\n").encode("utf-8-sig"),
     "utf-16": TEXT.encode("utf-16"),
-    "utf-16 without a mark": TEXT.encode("utf-16-be"),
+    "utf-16, big-endian": f"\ufeff{TEXT}".encode("utf-16-be"),
+    "one zero byte first": bytes(1) + TEXT.encode(),
     "truncated under its writer": bytes(100_000) + TEXT.encode(),
     "gzip": gzip.compress(TEXT[:99].encode()) + gzip.compress(TEXT[99:].encode()),
     "bzip2": bz2.compress(TEXT.encode()),
@@ -151,6 +152,30 @@ def test_the_command_prints_incidents_and_counts(tmp_path: Path, capsys: pytest.
     assert "--namespace shop/" in unanswered
     assert unanswered.count("a later change may be missing") == 1
     assert main(["explain", str(tmp_path / "absent")]) == 1
+
+
+@pytest.mark.parametrize("form", ["simple", "json", "jsonl"])
+@pytest.mark.parametrize(("data", "note"), [(b"", "Read 0"), (b"foreign\n", "Skipped 1"), (b"PK\x03\x04", "unpack")])
+def test_the_command_fails_without_any_event(
+    form: str, data: bytes, note: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    (tmp_path / "log").write_bytes(data)
+    assert main(["explain", str(tmp_path / "log"), "-w", form]) == 1
+    out, err = capsys.readouterr()
+    assert not out
+    assert note in err
+    assert "no log event" in err
+
+
+@pytest.mark.parametrize("field", ["level", "error", "condition", "other"])
+@pytest.mark.parametrize("brackets", [("[", "]"), ('{"a":', "}")], ids=["lists", "objects"])
+def test_a_deeply_nested_field_is_cut_off(field: str, brackets: tuple[str, str], tmp_path: Path) -> None:
+    deep = f'{LINES[2][:-1]},"{field}":{brackets[0] * 1000}1{brackets[1] * 1000}}}'
+    reader, events = collector()
+    reader.read([deep])
+    assert len(str(events[0][field])) < 200
+    (tmp_path / "log").write_text(f"{TEXT}{deep}\n")
+    assert main(["explain", str(tmp_path / "log"), "-v", "-w", "json"]) == 0
 
 
 def test_common_warnings_are_one_line_and_all_else_is_told(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:

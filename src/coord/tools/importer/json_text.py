@@ -10,6 +10,7 @@ from typing import Any, BinaryIO, Final
 
 from attrs import Factory, define, field
 
+from coord.helpers.text_file import UTF_16, encoding_of
 from coord.limits import IMPORT_BYTES_MAX, MAX_REQUEST_BYTES_MAX, MIB
 from coord.tools.errors import EXIT_INPUT, CommandError
 
@@ -28,8 +29,6 @@ _BEGINNING: Final = re.compile(r'(?s)(?:[^"]{0,4096}+"(?:[^"\\]++|\\.?)*+"?){0,4
 long, because a long list would take twenty times its size in memory once parsed."""
 _OF_COORD: Final = b"coord-snapshot\r\n"
 """The first bytes of a file written by `coord snapshot save`."""
-_OF_UTF16: Final = (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)
-"""The byte order marks of UTF-16, which PowerShell uses for output redirected with `>`."""
 _GAP: Final = re.compile("[ \t\r\n\ufeff]*")
 """Matches the whitespace between JSON values, and byte order marks, which appear there if files were concatenated."""
 _DECODER: Final = json.JSONDecoder(object_pairs_hook=tuple)
@@ -38,7 +37,7 @@ _DECODER: Final = json.JSONDecoder(object_pairs_hook=tuple)
 def is_binary(data: bytes) -> bool:
     """Return True if `data`, the first bytes of a file, shows that the file is binary rather than text."""
     start = data[:HEAD_BYTES]
-    return start == _OF_COORD or (b"\0" in start and not start.startswith(_OF_UTF16))
+    return start == _OF_COORD or (b"\0" in start and encoding_of(start) != UTF_16)
 
 
 def too_large(name: str) -> CommandError:
@@ -139,7 +138,7 @@ class JsonText:
         if is_binary(data):
             hint = "if the file is compressed, unpack it first. An etcd snapshot cannot be imported from a pipe"
             raise CommandError(f"{self.name} is not a text file: nothing was written", status=EXIT_INPUT, hint=hint)
-        encoding = "UTF-16" if data.startswith(_OF_UTF16) else "UTF-8"
+        encoding = encoding_of(data)
         decoder = codecs.getincrementaldecoder(encoding)()
         size_bytes = 0
         while True:
@@ -150,7 +149,9 @@ class JsonText:
             except UnicodeDecodeError as error:
                 self._text += error.object[: error.start].decode(error.encoding, "replace")
                 self._go_to(len(self._text))
-                raise self.wrong(f"is not valid {encoding}", "save the file as UTF-8") from None
+                raise self.wrong(
+                    f"is not valid UTF-{16 if encoding == UTF_16 else 8}", "save the file as UTF-8"
+                ) from None
             if not data:
                 return
             self._columns = self._columns_before()

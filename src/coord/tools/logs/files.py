@@ -15,6 +15,7 @@ from itertools import chain
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, cast
 
+from coord.helpers.text_file import UTF_16, encoding_of
 from coord.limits import KIB
 from coord.tools.errors import CommandError
 from coord.tools.logs.lines import START, LineReader
@@ -109,26 +110,16 @@ def _texts(file: io.BufferedIOBase, is_named: bool, problems: list[str]) -> Iter
     if reason := next((reason for magic, reason in _UNREADABLE.items() if head.startswith(magic)), ""):
         problems.append(reason)
         return
-    encoding = _encoding(head)
+    encoding = encoding_of(head)
     # Skip binary files that were only found in a directory. They may be a node's data files, which are large and
     # contain whatever clients wrote.
-    if is_named or encoding != "utf-8-sig" or b"\0" not in head.lstrip(b"\0") or _begins_as_log(head):
+    if is_named or encoding == UTF_16 or b"\0" not in head.lstrip(b"\0") or _begins_as_log(head):
         yield from codecs.iterdecode(chunks, encoding, "replace")
 
 
 def _begins_as_log(head: bytes) -> bool:
     """Return True if a file with zero bytes is still worth reading: a log with a zero-filled gap, or a tar archive."""
     return START.encode() in head.lstrip(b"\0").partition(b"\0")[0] or head[257:262] == b"ustar"
-
-
-def _encoding(head: bytes) -> str:
-    if head.startswith((codecs.BOM_UTF32_LE, codecs.BOM_UTF32_BE)):
-        return "utf-32"
-    if head.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
-        return "utf-16"
-    # Without a byte order mark, UTF-16 is recognized by the zero byte next to each ASCII character.
-    zeros = [not byte for byte in head[:16]]
-    return "utf-16-le" if zeros == [False, True] * 8 else "utf-16-be" if zeros == [True, False] * 8 else "utf-8-sig"
 
 
 def _chunks(file: io.BufferedIOBase, problems: list[str]) -> Iterator[bytes]:

@@ -20,6 +20,7 @@ START: Final = '{"ts":'
 string are escaped."""
 
 _DEPTH_MAX: Final = 6
+_NESTING_MAX: Final = 16
 _COLOR: Final = re.compile(r"\x1b\[[0-9;]*+[A-Za-z]")
 _CRI: Final = re.compile(r"\d{4}-\S++ std(?:err|out) ([PF]) ")
 
@@ -189,4 +190,15 @@ def _decoded(text: str) -> dict[str, Any] | None:
         value = orjson.loads(text[: text.rfind("}") + 1])
     except orjson.JSONDecodeError:
         return None
-    return value if isinstance(value, dict) else None
+    if not isinstance(value, dict):
+        return None
+    return _pruned(value, _NESTING_MAX) if text.count("{") + text.count("[") > _NESTING_MAX else value
+
+
+def _pruned(value: Any, levels: int) -> Any:
+    """Return `value` with None for the lists and objects below `levels`, since printing them would recurse too deep."""
+    if isinstance(value, dict):
+        return {name: _pruned(item, levels - 1) for name, item in value.items()} if levels else None
+    if isinstance(value, list):
+        return [_pruned(item, levels - 1) for item in value] if levels else None
+    return value

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-import codecs
 import re
 from typing import Final
+
+from coord.helpers.text_file import UTF_16, encoding_of
 
 _FLAWS: Final = (
     (
@@ -25,7 +26,7 @@ def pem_flaw(data: bytes) -> str:
 
     Return an empty string if no known mistake is found.
     """
-    if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)) or b"-\0-\0-\0" in data:
+    if encoding_of(data) == UTF_16:
         return "it is in UTF-16: save it as UTF-8"
     if data.startswith((b"\x30\x81", b"\x30\x82", b"\x30\x77", b"\x30\x2e")) and b"-----BEGIN" not in data:
         return "it is binary (DER or PKCS #12): convert it to PEM, for example with 'openssl x509 -inform der'"

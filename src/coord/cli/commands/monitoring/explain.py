@@ -82,6 +82,12 @@ def _explain(line: Parsed, settings: Settings) -> None:
     explainer = result.explainer
     incidents = result.incidents
     unseen = [*result.unseen, *explainer.unseen]
+    if not (result.reader.events or result.is_own or result.history is not None):
+        # A report without incidents would look like that of a healthy cluster.
+        for note in (*result.unseen, *result.now, *_counts(result.reader)):
+            show_message(note)
+        hint = "pass the log of a node, which it writes to standard error"
+        raise CommandError("there is nothing to explain, because no log event of coord could be read", hint=hint)
     if question is not None and result.history is None:
         for found in (incidents, explainer.changes):
             found[:] = map(question.with_doubt, found)
@@ -257,8 +263,6 @@ def _nothing(line: Parsed, result: _Report, has_gaps: bool) -> str:
         return "No incidents that affected your user were found."
     if result.history is not None:
         return "No loss of this lock, service or key was found."
-    if not reader.events:
-        return "There is nothing to explain: the input has no log event of coord. A node logs to standard error."
     if explainer.warnings:
         return "The logs show only the warnings below."
     if narrowed := [f"--{name}" for name in ("since", "until") if name in line.given] + [
@@ -305,7 +309,7 @@ explain = Command(
 
     A FILE is a log, a directory of logs, or - for standard input. Logs may be compressed and in any order, and one may
     be missing. Lines may be wrapped in the log formats of journald, Docker or Kubernetes. The messages of systemd about
-    a node's exit are used too. Other lines are counted and skipped.
+    a node's exit are used too. Other lines are counted and skipped. If no event can be read, the command fails.
     """,
     examples="""
     coord explain
