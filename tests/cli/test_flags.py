@@ -12,10 +12,12 @@ from hypothesis import strategies as st
 
 from coord.cli.commands.keys.get import GET_FLAGS, parse_get
 from coord.cli.commands.keys.put import PUT_FLAGS, parse_put
+from coord.cli.commands.locks.lock import lock
 from coord.cli.flags import (
     Flag,
     Parsed,
     duration_value,
+    etcdctl_int_value,
     int_value,
     list_value,
     parse,
@@ -30,7 +32,7 @@ from coord.tools.quoting import quote, quote_char, unquote
 FLAGS = (
     Flag("prefix", ""),
     Flag("interactive", "", short="i"),
-    Flag("limit", "", 0, int_value, "N"),
+    Flag("limit", "", 0, etcdctl_int_value, "N"),
     Flag("write-out", "", "simple", text_value, "FORMAT", "w"),
     Flag("endpoints", "", ("here",), list_value, "LIST"),
     Flag("wait", "", 5.0, duration_value, "DURATION"),
@@ -124,10 +126,16 @@ def test_unsupported_flags_of_etcdctl_are_refused_with_a_reason(flag: str) -> No
 
 
 @pytest.mark.parametrize(
-    ("text", "value"), [("10", 10), ("-7", -7), ("+7", 7), ("0x1F", 31), ("017", 15), ("0b11", 3), ("0", 0)]
+    ("text", "value"),
+    [("10", 10), ("-7", -7), ("+7", 7), ("0x1F", 31), ("017", 17), ("08", 8), ("0b11", 3), ("0", 0)],
 )
 def test_integers(text: str, value: int) -> None:
     assert int_value(text) == value
+
+
+def test_only_the_flags_of_etcdctl_are_octal_after_a_zero() -> None:
+    assert parse(["--permits=010"], lock.flags).number("permits") == 10
+    assert parse(["--limit=010"], GET_FLAGS).number("limit") == 8
 
 
 def test_integers_have_64_bits() -> None:

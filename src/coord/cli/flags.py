@@ -45,7 +45,12 @@ def bool_text(text: str) -> str:
 
 
 def int_value(text: str) -> int:
-    """Parse a signed 64-bit integer as Go does: decimal, with 0x, 0o or 0b, or octal after a leading 0.
+    """Parse a signed 64-bit integer: decimal, also after a leading 0, or with 0x, 0o or 0b. Raises `ValueError`."""
+    return plain_int(text) if text.lstrip("+-").isdigit() else etcdctl_int_value(text)
+
+
+def etcdctl_int_value(text: str) -> int:
+    """Parse like `int_value`, but as octal after a leading 0, as etcdctl reads its `--limit` and `--rev`.
 
     Raises `ValueError` for anything else.
     """

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final
 from attrs import frozen
 
 from coord.cli.command import Command
-from coord.cli.flags import Flag, Parsed, int_value, refuse_extra_arguments, text_value
+from coord.cli.flags import Flag, Parsed, etcdctl_int_value, refuse_extra_arguments, text_value
 from coord.cli.global_flags import Settings
 from coord.cli.stdio import show
 from coord.client.pages import Cursor, is_in_key_order, pages
@@ -30,8 +30,8 @@ _TO_THE_END: Final = b"\0"
 GET_FLAGS: Final = (
     Flag("prefix", "Get all keys that begin with <key>; an empty <key> means every key."),
     Flag("from-key", "Get all keys from <key> on, in byte order."),
-    Flag("limit", "Largest number of keys to get; 0 is no limit.", 0, int_value, "N"),
-    Flag("rev", "Get the keys as they were at this revision; 0 is now.", 0, int_value, "REVISION"),
+    Flag("limit", "Largest number of keys to get; 0 is no limit.", 0, etcdctl_int_value, "N"),
+    Flag("rev", "Get the keys as they were at this revision; 0 is now.", 0, etcdctl_int_value, "REVISION"),
     Flag("sort-by", "Sort by CREATE, KEY, MODIFY, VALUE or VERSION.", "", text_value, "FIELD"),
     Flag("order", "Sort ASCEND (the default) or DESCEND.", "", text_value, "ORDER"),
     Flag("keys-only", "Get only the keys."),
@@ -163,7 +163,7 @@ get = Command(
     Get a key, or all keys from <key> up to but not including [range_end], in byte order.
 
     Prints the key and the value, each on its own line. If there is no such key it prints nothing, and the exit status
-    is still 0.
+    is still 0. On a terminal, control characters are escaped. A pipe or a file gets the exact bytes.
     """,
     examples="""
     coord get cfg/color

@@ -11,7 +11,7 @@ from typing import Final, TypeVar
 from attrs import evolve
 
 from coord.cli.command import Command, Group
-from coord.cli.flags import Flag, Parsed, int_value, refuse_extra_arguments
+from coord.cli.flags import Flag, Parsed, etcdctl_int_value, refuse_extra_arguments
 from coord.cli.global_flags import Settings, cluster_errors
 from coord.cli.output.printer import EndpointHash, EndpointStatus, Report
 from coord.cli.output.rows import STATUS_HEADER, status_rows
@@ -246,7 +246,7 @@ endpoint = Group(
             Members with the same data have the same hash at the same revision.
             """,
             examples="coord endpoint hashkv --cluster --rev=1234",
-            flags=(Flag("rev", "Hash up to this revision; 0 is all.", 0, int_value, "REVISION"),),
+            flags=(Flag("rev", "Hash up to this revision; 0 is all.", 0, etcdctl_int_value, "REVISION"),),
         ),
     ),
 )

@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from coord.cli.command import Command, Group
 from coord.cli.commands.backups.snapshot.bucket import Stored
-from coord.cli.commands.backups.snapshot.destination import destination_of, keep_value
+from coord.cli.commands.backups.snapshot.destination import destination_of
 from coord.cli.commands.backups.snapshot.diff import diff
 from coord.cli.commands.backups.snapshot.download import fetch, new_file, to_file, to_pipe
 from coord.cli.commands.backups.snapshot.expectation import EXPECT_EVERY, report_backup
@@ -26,7 +26,7 @@ from coord.cli.commands.backups.snapshot.files import (
 from coord.cli.commands.backups.snapshot.listing import list_
 from coord.cli.commands.backups.snapshot.restore import restore
 from coord.cli.commands.backups.snapshot.upload import remove_old, to_bucket
-from coord.cli.flags import Flag, Parsed, text_value
+from coord.cli.flags import Flag, Parsed, int_value, text_value
 from coord.cli.global_flags import Settings
 from coord.cli.output.printer import Report
 from coord.cli.output.rows import human_bytes
@@ -180,7 +180,7 @@ snapshot = Group(
                     "After saving, delete all but the newest N of this cluster's automatically named backups in the "
                     "URL's folder.",
                     0,
-                    keep_value,
+                    int_value,
                     "N",
                 ),
                 EXPECT_EVERY,

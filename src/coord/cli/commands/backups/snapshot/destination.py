@@ -10,25 +10,13 @@ import re
 from typing import Final
 
 from coord.cli.commands.backups.snapshot.files import file_of
-from coord.cli.flags import Parsed, int_value, plain_int
+from coord.cli.flags import Parsed
 from coord.cli.stdio import show_message
 from coord.tools.bucket.url import EXAMPLE, BucketUrl, is_url, parse_url
 from coord.tools.errors import CommandError, bad_arguments
 
 _COMMENT: Final = re.compile(r"(^|[\s/])#")
 _OWN_LINE: Final = "in an environment file such as backup.env, a comment needs a line of its own"
-
-
-def keep_value(text: str) -> int:
-    """Parse the value of `--keep`, reading a number with leading zeros as decimal.
-
-    Other integer flags follow Go, where 030 is octal for 24. Here that would delete backups that the user wants to
-    keep.
-    """
-    try:
-        return plain_int(text)
-    except ValueError:
-        return int_value(text)
 
 
 def destination_of(line: Parsed) -> tuple[BucketUrl | None, int]:
