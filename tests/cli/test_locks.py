@@ -5,6 +5,7 @@ from __future__ import annotations
 import io
 import json
 import os
+import signal
 import socket
 import sys
 from http.client import HTTPConnection
@@ -72,7 +73,7 @@ def test_a_watch_of_the_locks_outlasts_an_outage_and_a_limit(
         return ask(client, prefix)
 
     refusal = ResourceExhausted(limit_text("ann", "requests", 1))
-    failures = [None, Unavailable("no leader"), None, refusal, refusal, None, Interrupted()]
+    failures = [None, Unavailable("no leader"), None, refusal, refusal, None, Interrupted(signal.SIGINT)]
     ask = coord.BlockingClient.locks
     monkeypatch.setattr(coord.BlockingClient, "locks", locks)
     monkeypatch.setattr("coord.cli.commands.locks.locks._POLL_S", 0)

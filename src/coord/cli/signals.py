@@ -26,6 +26,9 @@ _ENDING: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 class Interrupted(BaseException):
     """Raised on SIGINT, SIGTERM or SIGHUP. It is a `BaseException`, so that `except Exception` cannot swallow it."""
 
+    def __init__(self, number: int) -> None:
+        self.number = number
+
 
 @contextmanager
 def interruptible() -> Iterator[None]:
@@ -40,7 +43,7 @@ def interruptible() -> Iterator[None]:
         nonlocal is_ending
         if not is_ending:
             is_ending = True
-            raise Interrupted
+            raise Interrupted(number)
 
     before = {number: signal.getsignal(number) for number in _ENDING}
     handled = [number for number, handler in before.items() if handler is not signal.SIG_IGN]

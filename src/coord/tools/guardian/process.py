@@ -50,6 +50,8 @@ They normally exit by themselves once the pipe's writers are gone."""
 _UNKILLABLE_S = 5.0
 """Give up on a process that survives SIGKILL for this long. It belongs to another user, or is stuck in the kernel."""
 TAIL_BYTES = 4096
+SPARES_LEFTOVERS = 2
+"""A value of the argument `leftovers` of `main`."""
 _PIPE_BYTES_MAX = 1 << 20
 """One read of this size empties a pipe."""
 _NAMED_MAX = 20
@@ -122,6 +124,23 @@ def kill(pid: int, number: int) -> bool:
     except (ProcessLookupError, PermissionError):
         return False
     return True
+
+
+def restore_locale() -> None:
+    """Give `LC_CTYPE` in `os.environ` the state that it had when this process was started.
+
+    Without a locale, Python sets that variable for itself (PEP 538). A command that inherited it would work in UTF-8,
+    and `grep`, for example, would drop lines that are not valid in it. Only /proc still has the original environment.
+    """
+    try:
+        with open("/proc/self/environ", "rb") as file:
+            given = [one for one in file.read().split(b"\0") if one.startswith(b"LC_CTYPE=")]
+    except OSError:
+        return
+    if given:
+        os.environb[b"LC_CTYPE"] = given[0].partition(b"=")[2]
+    else:
+        os.environb.pop(b"LC_CTYPE", None)
 
 
 def open_terminal() -> int | None:
@@ -317,11 +336,13 @@ class Job:
             left if self._is_subreaper else ["its process group"],
         )
 
-    def close(self) -> None:
+    def close(self, warns: bool = True) -> None:
         """Return the terminal to `coord lock`, and warn about processes that were terminated or are still running."""
         self._move_terminal((self.pid,), self._callers_group)
         if self.relay is not None:
             self.relay.wait_for_tail()
+        if not warns:
+            return
         left = [one.label for one in self._everyone() if one.state != b"Z"]
         _warn("coord has terminated these processes:", [label for label in self._terminated if label not in left])
         _warn("the command has exited, but these processes are still running:", left)
@@ -378,12 +399,15 @@ class Guardian:
         self._forwarded_in_wait: set[int] = set()
         self._is_lost = False
 
-    def run(self) -> None:
+    def run(self, spares_leftovers: bool = False) -> None:
         """Supervise the job until its processes have ended, because only then may the lock be released.
 
-        This does not wait for daemons that are spared, nor indefinitely for a process that survives SIGKILL.
+        This does not wait for daemons that are spared, nor indefinitely for a process that survives SIGKILL. With
+        `spares_leftovers`, it does not wait for anything that a command leaves behind when it exits by itself.
         """
         while self._job.poll():
+            if spares_leftovers and self._job.exit_code is not None and self._job.spares_daemons:
+                break
             now = time.clock_gettime(_CLOCK)
             if now >= self._deadline:
                 self._lose()
@@ -541,17 +565,19 @@ def _catch_signals() -> int:
 
 
 def main(arguments: list[str]) -> None:
-    """Run the guardian. `arguments` are `<control> <report> <tail> <deadline> <grace> <awaits> <command> …`.
+    """Run the guardian. `arguments` are `<control> <report> <tail> <deadline> <grace> <leftovers> <command> …`.
 
     The first three are file descriptors: the pipe for instructions from the parent, the pipe for reports to it, and a
     file that receives the last bytes of the command's stderr. If `tail` is -1, nothing is saved, and the command
     inherits this process's stderr. The command gets SIGTERM at `deadline` unless the parent extends it, and SIGKILL
-    `grace` seconds later. `awaits` is 1 to wait for the processes that outlive a command that exits with 0.
+    `grace` seconds later. `leftovers` is 1 to wait for the processes that outlive a command that exits with 0, 0 to
+    terminate them after a moment, and 2 to leave alone those of a command that exits by itself.
     """
     control, report, tail = map(int, arguments[:3])
     relay = None if tail < 0 else ErrorRelay(tail)
     for number in (control, report):
         os.set_inheritable(number, False)
+    restore_locale()
     woken = _catch_signals()
     try:
         job = Job(arguments[6:], relay)
@@ -560,8 +586,9 @@ def main(arguments: list[str]) -> None:
         return
     _write(report, f"began {job.pid}")
     guardian = Guardian(job, control, report, woken, float(arguments[3]), float(arguments[4]), arguments[5] == "1")
-    guardian.run()
-    job.close()
+    spares_leftovers = int(arguments[5]) == SPARES_LEFTOVERS
+    guardian.run(spares_leftovers)
+    job.close(warns=not spares_leftovers)
     guardian.report_end()
     if relay is not None:
         relay.wait_for_writers()

@@ -8,6 +8,7 @@ from types import SimpleNamespace
 import pytest
 
 from coord.cli.commands.keys.watch import WatchArguments, _WatchPrinter
+from coord.cli.event_commands import EventCommands
 from coord.cli.output.jsonl import JsonLinesPrinter
 from coord.client.responses import Batch, Header
 from coord.errors import DeadlineExceeded
@@ -43,7 +44,7 @@ def followed(watch: BusyWatch) -> _WatchPrinter:
     """Print all batches of the watch, after the user has typed `progress`."""
     client = SimpleNamespace(watch=lambda *_, **__: watch)
     arguments = WatchArguments(b"k", None, False, 0, False, False, ())
-    watcher = _WatchPrinter(client, arguments, JsonLinesPrinter(), threading.Lock())
+    watcher = _WatchPrinter(client, arguments, JsonLinesPrinter(), threading.Lock(), EventCommands())
     watcher.progress_requests.put(None)
     with pytest.raises(KeyboardInterrupt):
         watcher.follow(0.1)

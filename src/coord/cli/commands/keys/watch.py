@@ -6,7 +6,6 @@ The watch is given on the command line. With `-i`, any number of watches are rea
 from __future__ import annotations
 
 import os
-import subprocess
 import threading
 from collections.abc import Mapping, Sequence
 from queue import Empty, SimpleQueue
@@ -16,7 +15,8 @@ from attrs import evolve, frozen
 
 from coord.cli.command import Command
 from coord.cli.commands.keys.txn import parse_words, split_words
-from coord.cli.flags import Flag, Parsed, int_value, refuse_extra_arguments
+from coord.cli.event_commands import KEY_VARIABLE, TYPE_VARIABLE, EventCommands
+from coord.cli.flags import Flag, Parsed, etcdctl_int_value, refuse_extra_arguments
 from coord.cli.global_flags import Settings, cluster_errors
 from coord.cli.output.jsonl import JsonLinesPrinter
 from coord.cli.output.printer import Printer, WatchEvents
@@ -28,17 +28,15 @@ from coord.client.sync.watch import BlockingWatch
 from coord.errors import ApiError, Compacted, ConnectionFailed
 from coord.tools.errors import EXIT_ARGUMENTS, EXIT_INPUT, EXIT_INTERRUPTED, CommandError, bad_arguments
 from coord.tools.quoting import quote
-from coord.types import Event, Revision
+from coord.types import Revision
 
 FLAGS: Final = (
     Flag("prefix", "Watch all keys that begin with <key>; an empty <key> means every key."),
-    Flag("rev", "Start with the changes of this revision; 0 is now.", 0, int_value, "REVISION"),
+    Flag("rev", "Start with the changes of this revision; 0 is now.", 0, etcdctl_int_value, "REVISION"),
     Flag("prev-kv", "Also print the previous key and value."),
     Flag("progress-notify", "Periodically print a progress notification while nothing changes."),
 )
-_KEY_VARIABLE: Final = "COORD_WATCH_KEY"
 _END_VARIABLE: Final = "COORD_WATCH_RANGE_END"
-_TYPE_VARIABLE: Final = "COORD_WATCH_EVENT_TYPE"
 _BAD_NUMBER: Final = "bad number of arguments"
 _NO_COMMAND: Final = "bad number of arguments (found separator --, but no commands)"
 _CONFLICT: Final = "bad number of arguments (found conflicting environment key)"
@@ -73,9 +71,9 @@ def parse_watch(line: Parsed, environ: Mapping[str, str]) -> WatchArguments:
         words = words[: -line.after_dashes]
     key, range_end = _keys_in(environ)
     if range_end and not key:
-        raise bad_arguments(f"{_KEY_VARIABLE} is empty but got {_END_VARIABLE}={quote(range_end)}")
+        raise bad_arguments(f"{KEY_VARIABLE} is empty but got {_END_VARIABLE}={quote(range_end)}")
     if key and words:
-        raise bad_arguments(_CONFLICT, f"unset {_KEY_VARIABLE}, or give no key")
+        raise bad_arguments(_CONFLICT, f"unset {KEY_VARIABLE}, or give no key")
     if key:
         words = [key, *([range_end] if range_end else [])]
     if not words:
@@ -98,8 +96,8 @@ def parse_watch(line: Parsed, environ: Mapping[str, str]) -> WatchArguments:
 
 def _keys_in(environ: Mapping[str, str]) -> tuple[str, str]:
     """Return the key and the range end that the environment asks to watch."""
-    key = environ.get(_KEY_VARIABLE, "")
-    if _TYPE_VARIABLE in environ and key.startswith('"'):
+    key = environ.get(KEY_VARIABLE, "")
+    if TYPE_VARIABLE in environ and key.startswith('"'):
         # This process was started by another `coord watch`, which put the key of its event into the same variable. That
         # is not a request to watch the key, so ignore it.
         return "", ""
@@ -110,11 +108,17 @@ class _WatchPrinter:
     """Prints the events of one watch as they arrive, and runs the user's command for each of them."""
 
     def __init__(
-        self, client: BlockingClient, arguments: WatchArguments, printer: Printer, lock: threading.Lock
+        self,
+        client: BlockingClient,
+        arguments: WatchArguments,
+        printer: Printer,
+        lock: threading.Lock,
+        commands: EventCommands,
     ) -> None:
         self._arguments = arguments
         self._printer = printer
         self._lock = lock
+        self._commands = commands
         self.progress_requests: SimpleQueue[None] = SimpleQueue()
         self._is_behind = False
         try:
@@ -172,30 +176,7 @@ class _WatchPrinter:
             show(self._printer.watch(WatchEvents(header, batch)))
         if self._arguments.command:
             for event in batch.events:
-                self._run(event, batch.revision)
-
-    def _run(self, event: Event, revision: Revision) -> None:
-        command = self._arguments.command
-        environ = {
-            **os.environ,
-            "COORD_WATCH_REVISION": str(revision),
-            _TYPE_VARIABLE: quote(event.type.name),
-            _KEY_VARIABLE: quote(event.kv.key),
-            "COORD_WATCH_VALUE": quote(event.kv.value),
-        }
-        shown = "[" + " ".join(quote(word) for word in command) + "]"
-        try:
-            status = subprocess.run(command, env=environ, stdin=subprocess.DEVNULL, check=False).returncode
-        except FileNotFoundError:
-            why = f"exec: {quote(command[0])}: executable file not found in $PATH"
-        except OSError as error:
-            why = f"exec: {quote(command[0])}: {error.strerror}"
-        else:
-            if status == 0:
-                return
-            why = f"exit status {status}" if status > 0 else f"signal {-status}"
-        show_message(f"command {shown} error ({why})")
-        raise CommandError("")
+                self._commands.run(self._arguments.command, event, batch.revision)
 
     def _report_canceled(self, error: ApiError, header: Header) -> NoReturn:
         compact_revision = error.compact_revision if isinstance(error, Compacted) else 0
@@ -209,6 +190,7 @@ class _WatchPrinter:
 
 def _watch(line: Parsed, settings: Settings) -> None:
     printer = settings.printer("watch")
+    commands = EventCommands()
     if line.on("interactive"):
         refuse_extra_arguments(line, 0, "with -i, enter each watch as a line on standard input")
         report_ignored(
@@ -216,20 +198,21 @@ def _watch(line: Parsed, settings: Settings) -> None:
             for flag in FLAGS
             if flag.name in line.given
         )
-        with settings.client(is_lasting=True) as client:
-            _InteractiveWatches(client, printer).run()
+        with settings.client(is_lasting=True) as client, commands.ending_with_watch():
+            _InteractiveWatches(client, printer, commands).run()
         return
     arguments = parse_watch(line, os.environ)
     exit_when_reader_closes()
-    with settings.client(is_lasting=True) as client:
-        _WatchPrinter(client, arguments, printer, threading.Lock()).follow()
+    with settings.client(is_lasting=True) as client, commands.ending_with_watch():
+        _WatchPrinter(client, arguments, printer, threading.Lock(), commands).follow()
 
 
 class _InteractiveWatches:
     """Runs `coord watch -i`: reads watch requests from standard input, and prints each watch from its own thread."""
 
-    def __init__(self, client: BlockingClient, printer: Printer) -> None:
+    def __init__(self, client: BlockingClient, printer: Printer, commands: EventCommands) -> None:
         self._client = client
+        self._commands = commands
         self._printer = printer
         self._lock = threading.Lock()
         self._watchers: list[_WatchPrinter] = []
@@ -264,7 +247,7 @@ class _InteractiveWatches:
             raise
         arguments = parse_watch(line, os.environ)
         with cluster_errors():
-            watcher = _WatchPrinter(self._client, arguments, self._printer, self._lock)
+            watcher = _WatchPrinter(self._client, arguments, self._printer, self._lock, self._commands)
         self._watchers.append(watcher)
         threading.Thread(target=self._follow, args=(watcher,), daemon=True).start()
 
@@ -291,10 +274,12 @@ watch = Command(
     Print changes of a key, or of all keys from <key> up to but not including [range_end], as they happen.
 
     Prints PUT or DELETE, the key and the value, each on its own line. After a lost connection the watch resumes without
-    missing a change.
+    missing a change. On a terminal, control characters are escaped.
 
     A command after '--' runs for every change. It finds the change in COORD_WATCH_REVISION, COORD_WATCH_EVENT_TYPE,
-    COORD_WATCH_KEY and COORD_WATCH_VALUE; all but the revision are quoted. It may run 'coord watch' itself.
+    COORD_WATCH_KEY and COORD_WATCH_VALUE; all but the revision are quoted. It may run 'coord watch' itself. A key or
+    value that does not fit into a variable (128 KiB) is left out, with a warning. When the watch is stopped, its
+    command gets SIGTERM, and SIGKILL 3 s later.
 
     Without <key> the watch takes it from COORD_WATCH_KEY and COORD_WATCH_RANGE_END. With -i it reads lines such as
     'watch <key> [flags]' and 'progress' from standard input.
