@@ -15,7 +15,7 @@ from coord import __version__
 from coord.codec import decode, encode
 from coord.config import Url
 from coord.errors import ConfigError, no_leader
-from coord.limits import SEND_BUFFER_HIGH_BYTES
+from coord.limits import EMPTY_FRAGMENTS_SPARE, SEND_BUFFER_HIGH_BYTES
 from coord.observe.log import RecordingLog
 from coord.observe.metrics import Metrics
 from coord.protocol.client_protocol import hello
@@ -121,7 +121,7 @@ def test_a_bug_ends_only_its_own_connection() -> None:
         b"\x81\x85\0\0\0\0hello",
         b"\x82\x05hello",
         b"\x82\xff\x7f\xff\xff\xff\xff\xff\xff\xff\0\0\0\0",
-        b"\x02\x80\0\0\0\0" + b"\x00\x80\0\0\0\0" * 100,
+        b"\x02\x80\0\0\0\0" + b"\x00\x80\0\0\0\0" * EMPTY_FRAGMENTS_SPARE,
         b"\x89\x80\0\0\0\0" * 1000,
         b"\xff" * 500,
     ],

@@ -10,11 +10,12 @@ import pytest
 import trio
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from trio.testing import wait_all_tasks_blocked
+from trio.testing import MockClock, wait_all_tasks_blocked
 
 from coord.limits import (
     CONTROL_FRAMES_PER_SECOND,
-    FRAGMENTS_PER_MESSAGE,
+    EMPTY_FRAGMENTS_SPARE,
+    MESSAGE_COMPLETE_TIMEOUT_S,
 )
 from coord.testing.memory_links import MemoryWire
 from coord.transport.link import LinkClosed, LinkEnd
@@ -173,6 +174,11 @@ def test_any_chunking_gives_the_same_messages(messages: list[bytes], draw: st.Da
         (frame(11, b""), 1002),
         (frame(CONT, b"x"), 1002),
         (frame(BINARY, b"x", fin=False) + frame(BINARY, b"y"), 1002),
+        (frame(BINARY, b"x", fin=False) * 2, 1002),
+        (frame(CONT, b"x", fin=False), 1002),
+        (frame(BINARY, b"x", fin=False) + frame(CONT, b"y", rsv=0x40), 1002),
+        (frame(BINARY, b"x", fin=False) + frame(CONT, b"y", masked=False), 1002),
+        (frame(BINARY, b"x", fin=False) + frame(CONT, b"x", fin=False) * 1000, 1009),
         (frame(PING, b"x" * 126), 1002),
         (frame(PING, b"x", fin=False), 1002),
         (frame(CLOSE, b"\x03"), 1002),
@@ -213,34 +219,66 @@ def test_messages_before_a_protocol_violation_are_delivered_first() -> None:
     run(main)
 
 
-@pytest.mark.parametrize("payload", [b"", b"x"], ids=["empty", "one byte"])
-def test_message_in_endless_fragments_is_refused(payload: bytes) -> None:
+def test_a_flood_of_empty_fragments_ends_the_link_at_once() -> None:
     async def main() -> None:
         link, raw = server_and_raw()
         async with aborting(link):
-            raw.send(frame(BINARY, payload, fin=False))
-            for _ in range(FRAGMENTS_PER_MESSAGE):
-                raw.send(frame(CONT, payload, fin=False))
+            raw.send(frame(BINARY, b"", fin=False) + frame(CONT, b"", fin=False) * EMPTY_FRAGMENTS_SPARE)
             with pytest.raises(LinkClosed) as ended:
                 await link.recv_many()
-            assert ended.value.code == 1009
+            assert (ended.value.code, ended.value.reason) == (1008, "too many empty fragments")
             raw.close()
 
     run(main)
 
 
-def test_message_in_as_many_fragments_as_allowed() -> None:
+@pytest.mark.parametrize(("size", "count"), [(4096, 400), (1, 20_000), (0, EMPTY_FRAGMENTS_SPARE)])
+def test_a_sender_chooses_the_size_of_its_fragments(size: int, count: int) -> None:
+    async def main() -> None:
+        link, raw = server_and_raw(max_message_bytes=size * count + 2)
+        async with aborting(link):
+            for _ in range(2):
+                link._feed(frame(BINARY, b"<", fin=False) + frame(CONT, b"x" * size, fin=False) * count)
+                link._feed(frame(CONT, b">"))
+                message = await link.recv()
+                assert (type(message), message) == (bytes, b"<" + b"x" * size * count + b">")
+            raw.close()
+
+    run(main)
+
+
+def test_whole_fragments_show_that_a_message_is_arriving() -> None:
     async def main() -> None:
         link, raw = server_and_raw()
+        seen: list[bytes] = []
+        link.on_partial = lambda: seen.append(link.peek(3))
         async with aborting(link):
-            raw.send(frame(BINARY, b"x", fin=False))
-            for _ in range(FRAGMENTS_PER_MESSAGE - 2):
-                raw.send(frame(CONT, b"x", fin=False))
-            raw.send(frame(CONT, b"x"))
-            assert await link.recv() == b"x" * FRAGMENTS_PER_MESSAGE
+            for data in (frame(BINARY, b"ab", fin=False), frame(CONT, b"cd", fin=False), frame(CONT, b"e")):
+                link._feed(data)
+            assert seen == [b"ab", b"abc"]
             raw.close()
 
     run(main)
+
+
+def test_a_steady_stream_of_fragmented_messages_is_not_taken_for_a_stall() -> None:
+    async def main() -> None:
+        link, raw = server_and_raw()
+        async with aborting(link), trio.open_nursery() as nursery:
+
+            async def send() -> None:
+                raw.send(frame(BINARY, b"a", fin=False))
+                while True:
+                    await trio.sleep(1)
+                    raw.send(frame(CONT, b"b") + frame(BINARY, b"a", fin=False))
+
+            nursery.start_soon(send)
+            for _ in range(2 * int(MESSAGE_COMPLETE_TIMEOUT_S)):
+                assert await link.recv() == b"ab"
+            nursery.cancel_scope.cancel()
+            raw.close()
+
+    run(main, MockClock(autojump_threshold=0))
 
 
 def test_ping_is_answered_and_a_flood_of_them_is_not() -> None:

@@ -15,6 +15,10 @@ from coord.transport.websocket import library
 
 BINARY: Final = 0x82
 """The first byte of a frame with a whole binary message."""
+FIRST_FRAGMENT: Final = 0x02
+MIDDLE_FRAGMENT: Final = 0x00
+LAST_FRAGMENT: Final = 0x80
+"""The first bytes of the frames of a binary message that is split into fragments (RFC 6455 §5.4)."""
 _CLOSE: Final = b"\x88"
 MASKED: Final = 0x80
 """The bit in a frame's second byte that says that the payload is masked."""

@@ -1,7 +1,7 @@
 """A WebSocket link over a connected socket (RFC 6455).
 
-A link begins after the opening handshake. It encodes and decodes whole binary messages itself, in half the time of the
-general code in `websockets`. That code handles pings, closes, fragments and invalid frames.
+A link begins after the opening handshake. It encodes and decodes binary messages itself, in half the time of the
+general code in `websockets`. That code handles pings, closes and invalid frames.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 
 from coord.limits import (
     CONTROL_FRAMES_PER_SECOND,
-    FRAGMENTS_PER_MESSAGE,
+    EMPTY_FRAGMENTS_SPARE,
     FRAME_BYTES_MAX,
     MESSAGE_COMPLETE_TIMEOUT_S,
     PROGRESS_BYTES,
@@ -25,6 +25,7 @@ from coord.transport.link import (
     CLIENT_PING_TIMEOUTS,
     CLOSE_ABNORMAL,
     CLOSE_POLICY,
+    CLOSE_PROTOCOL_ERROR,
     CLOSE_TOO_BIG,
     CLOSE_UNSUPPORTED,
     COALESCE_BYTES,
@@ -37,8 +38,11 @@ from coord.transport.timer import TICK_S, ticks
 from coord.transport.websocket import library
 from coord.transport.websocket.frames import (
     BINARY,
+    FIRST_FRAGMENT,
+    LAST_FRAGMENT,
     MASK_BYTES,
     MASKED,
+    MIDDLE_FRAGMENT,
     binary_frame,
     close_frame,
     close_reason,
@@ -59,6 +63,8 @@ _LIBRARY_TICKS: Final = ticks(2.0)
 """A process whose links have run for this many ticks imports `websockets` even if it is not needed yet. If the import
 waited for the first ping, perhaps days later, the package's files might be gone by then."""
 _TIMED_PING: Final = b"timed"
+_TOO_BIG: Final = "message too big"
+_OF_MESSAGES: Final = (BINARY, MIDDLE_FRAGMENT, FIRST_FRAGMENT, LAST_FRAGMENT)
 
 # The `websockets` library logs every connection. Silence it, because coord logs its own events for connections.
 SILENT_LOGGER: Final = logging.getLogger("coord.transport.machine")
@@ -74,6 +80,7 @@ class WebSocketLink(SocketStream):
 
     __slots__ = (
         "_control_frames",
+        "_fragment_count",
         "_fragments",
         "_lazy_protocol",
         "_mask_bit",
@@ -107,7 +114,9 @@ class WebSocketLink(SocketStream):
         self._rest = bytearray()
         """The bytes of a frame that has only partly arrived. They are parsed again once there are `_needed` of them."""
         self._needed = 0
-        self._fragments: list[bytes] | None = None
+        self._fragments: bytearray | None = None
+        """The payload so far of a message that arrives in fragments, or None between messages."""
+        self._fragment_count = 0
         self._control_frames = 0
         self._partial_since: int | None = None
         self._partial_bytes = 0
@@ -122,7 +131,7 @@ class WebSocketLink(SocketStream):
 
     @property
     def _protocol(self) -> Protocol:
-        """The `websockets` state machine for control frames and fragments. Created lazily, to keep new links cheap."""
+        """The `websockets` state machine for control and invalid frames. Created lazily, to keep new links cheap."""
         if self._lazy_protocol is None:
             from websockets.protocol import Protocol, Side
 
@@ -173,18 +182,15 @@ class WebSocketLink(SocketStream):
             self._reset_protocol()
 
     def _reset_protocol(self) -> None:
-        """Discard `_protocol`, so that it is recreated with the current message size limit.
-
-        If a fragmented message is in progress, its next fragment will be a protocol error that ends the link.
-        """
+        """Discard `_protocol`, so that it is recreated with the current message size limit."""
         if self.closed is None:
             self._lazy_protocol = None
 
     def _feed(self, data: bytes | bytearray) -> None:
         """Parse received bytes, and add complete messages to the inbox.
 
-        Unfragmented binary messages are decoded here. Other frames go to `_protocol`, which is given only whole frames,
-        so that it is never left in the middle of one.
+        Binary messages and their fragments are decoded here. Other frames go to `_protocol`, which is given only whole
+        frames, so that it is never left in the middle of one.
         """
         rest = self._rest
         if rest:
@@ -215,23 +221,29 @@ class WebSocketLink(SocketStream):
                 self._needed = after - start if head else 0
                 break
             has_frames = True
-            if data[start] == BINARY and self._fragments is None:
+            if (kind := data[start]) in _OF_MESSAGES:
                 # `data` is a bytearray if the message arrived in several reads. Slice it through a memoryview, to avoid
                 # copying a long message twice.
                 message = data[body:after] if type(data) is bytes else bytes(memoryview(data)[body:after])
                 if mask_bit:
                     message = library.apply_mask(message, bytes(data[body - mask_bytes : body]))
-                self._inbox.append(message)
+                if kind == BINARY and self._fragments is None:
+                    self._inbox.append(message)
+                    start = after
+                    continue
+                self._add_fragment(kind, message)
             else:
                 self._feed_protocol(bytes(data[start:after]))
-                if self.closed is not None:
-                    return
+            if self.closed is not None:
+                return
             start = after
         if self._fragments is None and has_frames:
             self._partial_since = self._timer.tick if rest else None
             self._partial_bytes = 0
         elif self._partial_since is None:
             self._partial_since = self._timer.tick
+        if self._fragments and self.on_partial is not None:
+            self.on_partial()
 
     def is_receiving(self) -> bool:
         """Return True if a message has started to arrive but is not complete yet."""
@@ -240,12 +252,12 @@ class WebSocketLink(SocketStream):
     def peek(self, size_bytes: int) -> bytes:
         """Return the first bytes of a partly received message from a node, or empty bytes if they are not available."""
         if self._fragments:
-            return self._fragments[0][:size_bytes]
+            return bytes(self._fragments[:size_bytes])
         head, _ = frame_size(self._rest, 0)
         return bytes(self._rest[head : head + size_bytes]) if head else b""
 
     def _incomplete_bytes(self) -> int:
-        return len(self._rest) if self._fragments is None else len(self._rest) + sum(map(len, self._fragments))
+        return len(self._rest) + len(self._fragments or b"")
 
     def _feed_protocol(self, data: bytes) -> None:
         from websockets.frames import Opcode
@@ -255,9 +267,7 @@ class WebSocketLink(SocketStream):
         protocol.receive_data(data)
         for frame in protocol.events_received():
             opcode = frame.opcode  # type: ignore[union-attr]  # no handshake events after the handshake
-            if opcode is Opcode.BINARY or opcode is Opcode.CONT:
-                self._add_fragment(bytes(frame.data), frame.fin)  # type: ignore[union-attr]
-            elif opcode is Opcode.TEXT:
+            if opcode is Opcode.TEXT:
                 self._fail(CLOSE_UNSUPPORTED, "WebSocket text messages are not supported: send binary messages")
             elif opcode is not Opcode.CLOSE:
                 self._control_frames += 1
@@ -273,14 +283,25 @@ class WebSocketLink(SocketStream):
         if protocol.state is not State.OPEN and self.closed is None:
             self._finish_by_protocol()
 
-    def _add_fragment(self, data: bytes, is_last: bool) -> None:
-        if self._fragments is None:
-            self._fragments = []
-        self._fragments.append(data)
-        if len(self._fragments) > FRAGMENTS_PER_MESSAGE:
-            self._fail(CLOSE_TOO_BIG, f"a message must not be split into more than {FRAGMENTS_PER_MESSAGE} fragments")
-        elif is_last:
-            self._inbox.append(b"".join(self._fragments))
+    def _add_fragment(self, kind: int, payload: bytes) -> None:
+        """Add the payload of a frame whose first byte is `kind` to the message that is arriving in fragments."""
+        fragments = self._fragments
+        if fragments is None and kind == FIRST_FRAGMENT:
+            fragments = self._fragments = bytearray()
+            # Time each message by itself. In a steady stream, every read may end within some message.
+            self._partial_since = None
+            self._partial_bytes = self._fragment_count = 0
+        elif fragments is None or kind in (FIRST_FRAGMENT, BINARY):
+            self._fail(CLOSE_PROTOCOL_ERROR, "the fragments of a message are out of order")
+            return
+        fragments += payload
+        self._fragment_count += 1
+        if len(fragments) > self._max_message_bytes:
+            self._fail(CLOSE_TOO_BIG, _TOO_BIG)
+        elif self._fragment_count > len(fragments) + EMPTY_FRAGMENTS_SPARE:
+            self._fail(CLOSE_POLICY, "too many empty fragments")
+        elif kind == LAST_FRAGMENT:
+            self._inbox.append(bytes(fragments))
             self._fragments = None
 
     # ---- round trips
@@ -318,7 +339,7 @@ class WebSocketLink(SocketStream):
             return
         sent = protocol.close_sent
         code = int(sent.code) if sent is not None else CLOSE_ABNORMAL
-        text = "message too big" if isinstance(protocol.parser_exc, PayloadTooBig) else str(protocol.parser_exc)
+        text = _TOO_BIG if isinstance(protocol.parser_exc, PayloadTooBig) else str(protocol.parser_exc)
         self._finish(code, text, LinkEnd.MISUSED)
 
     def _finish(self, code: int, reason: str, end: LinkEnd, silent_s: float | None = None) -> None:
