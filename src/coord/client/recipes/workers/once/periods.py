@@ -7,17 +7,20 @@ import time
 from collections.abc import Iterator
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
+from itertools import takewhile
 from typing import Final
 
 from attrs import frozen
 
-from coord.client.recipes.workers.once.zones import Zone, offset_s
+from coord.client.recipes.workers.once.zones import Zone, offset_s, unix_times
 from coord.helpers.durations import duration_ns
 
 _HOUR_S: Final = 3600
 _DAY_S: Final = 24 * _HOUR_S
 _FIRST_MONDAY_S: Final = 4 * _DAY_S
 _EXPRESSION_CHARACTERS_MAX: Final = 1000
+_SEARCHED_YEARS: Final = 50
+"""Ends the search for a firing of an expression that matches only times which the clock skips."""
 _UNTIL_SUNDAY: Final = re.compile(r"\b([1-6]|mon|tue|wed|thu|fri|sat)-(?:sun|0)\b(?=\S*$)", re.IGNORECASE)
 """Matches a weekday range that ends on Sunday, such as `sat-sun`, in the last field of a cron expression. cronie
 accepts that, but the cronsim library needs this Sunday written as 7."""
@@ -130,16 +133,11 @@ class Cron:
 
         The text is in UTC, because local time is ambiguous when daylight saving time ends.
         """
-        start = next(one for one in self._firings(int(unix_s) + 1, reverse=True) if one <= unix_s)
-        # cronsim searches backwards by local time. In the hour that repeats when daylight saving time ends, it can miss
-        # a firing that has a later local time but has already happened. So step forward to the real last one.
-        while (later := self.next_start(start)) <= unix_s:
-            start = later
-        return time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(start))
+        return time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(max(self._nearest(unix_s, reverse=True))))
 
     def next_start(self, unix_s: float) -> float:
         """Return the Unix time of the next firing."""
-        return next(one for one in self._firings(int(unix_s), reverse=False) if one > unix_s)
+        return min(self._nearest(unix_s, reverse=False))
 
     def length_s(self, unix_s: float) -> float:
         """Return the length of the shortest of three periods: the one containing `unix_s`, and its two neighbours."""
@@ -155,14 +153,44 @@ class Cron:
         start = self.next_start(unix_s)
         return min(self.next_start(start), start + _HOUR_S)
 
-    def _firings(self, unix_s: int, *, reverse: bool) -> Iterator[float]:
+    def _nearest(self, unix_s: float, *, reverse: bool) -> Iterator[float]:
+        """Yield a few firings after `unix_s`, among them the first. With `reverse`, look at and before `unix_s`."""
+        now = datetime.fromtimestamp(int(unix_s), self.zone.info)
+        # While the clock shows a time that it repeats, the nearest firing may be in the other pass through that time,
+        # where the order of local times is misleading. So also search from the time that the other offset gives.
+        repeat_s = now.replace(fold=1 - now.fold).timestamp() - int(unix_s)
+        for shift_s in {0, repeat_s}:
+            # cronsim leaves out the time at which it starts, but a period includes its first second.
+            start = now.replace(tzinfo=None) + timedelta(seconds=reverse - shift_s)
+            for local in self._matches(start, reverse=reverse):
+                if found := [one for one in self._firings(local) if (one <= unix_s) == reverse]:
+                    yield from found
+                    break
+
+    def _firings(self, local: datetime) -> list[float]:
+        """Return the Unix times at which a matching local time fires, by the rules of Debian's cron."""
+        shown = unix_times(self.zone.info, local)
+        if self.has_seconds or any(one.startswith("*") for one in self.expression.split()[:2]):
+            return shown
+        # A fixed time fires once. If the clock skips that time, the firing comes as soon as the clock has jumped.
+        while not shown:
+            local += timedelta(minutes=1)
+            shown = unix_times(self.zone.info, local)
+        return shown[:1]
+
+    def _matches(self, start: datetime, *, reverse: bool) -> Iterator[datetime]:
+        """Yield the local times that match the expression, whether or not the clock ever shows them.
+
+        cronsim gets no time zone, because it assumes that clocks change by a whole hour, on the hour, and within one
+        day. Elsewhere it misses firings, or searches in a circle for ever.
+        """
         # Imported lazily, because cronsim is only needed for jobs with a cron schedule.
         from cronsim import CronSim, CronSimError
 
         expression = _UNTIL_SUNDAY.sub(r"\1-7", self.expression)
         try:
-            for one in CronSim(expression, datetime.fromtimestamp(unix_s, self.zone.info), reverse=reverse):
-                yield one.timestamp()
+            matches = CronSim(expression, start, reverse=reverse)
+            yield from takewhile(lambda one: abs(one.year - start.year) <= _SEARCHED_YEARS, matches)
         except CronSimError as error:
             why = str(error).lower()
         else:

@@ -81,6 +81,13 @@ def offset_s(info: tzinfo, unix_s: float) -> int:
     return int(datetime.fromtimestamp(int(unix_s), info).replace(tzinfo=UTC).timestamp()) - int(unix_s)
 
 
+def unix_times(info: tzinfo, local: datetime) -> list[float]:
+    """Return when the zone's clock shows the time `local`: never if it skips that time, and twice if it repeats it."""
+    first, second = (local.replace(tzinfo=info, fold=fold).timestamp() for fold in (0, 1))
+    # For a skipped time, PEP 495 gives the two results in reverse order.
+    return [] if first > second else sorted({first, second})
+
+
 def _by_name(name: str) -> Zone | None:
     import zoneinfo  # imported lazily: not every program that loads this module needs zoneinfo
     from importlib.util import find_spec
