@@ -149,7 +149,8 @@ register = Command(
         ),
         Flag(
             "check-http",
-            "The instance is healthy if a GET of this http or https URL returns a status from 200 to 399.",
+            "The instance is healthy if a GET of this http or https URL returns a status from 200 to 399. Up to "
+            "five redirects with the same scheme, host and port are followed.",
             "",
             text_value,
             "URL",

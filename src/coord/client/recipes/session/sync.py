@@ -188,8 +188,9 @@ class BlockingSession(SessionLocks[AcquirableLock[BlockingLock]], BlockingLeaseH
         - `address`: where users reach the instance.
         - `metadata`: what else users should know, as JSON.
         - `check`: a health check; the instance is registered only while it passes. `"tcp://host:port"` must accept a
-          connection. `"http://host:port/path"` must answer a GET with a status from 200 to 399. A function must
-          return None or something true: False, 0 and an empty list fail, as an exception does.
+          connection. `"http://host:port/path"` must answer a GET with a status from 200 to 399, after up to five
+          redirects with the same scheme, host and port. A function must return None or something true: False, 0 and an
+          empty list fail, as an exception does.
         - `check_interval`: seconds from one check to the next.
         - `check_timeout`: seconds after which a check fails; by default `check_interval`.
         - `fail_after`: this many failures in a row deregister the instance. The first check alone sets the initial

@@ -58,17 +58,33 @@ def test_an_invalid_check_is_refused(text: str, why: str) -> None:
         parse_check(text)
 
 
-def test_the_http_status_decides_a_check() -> None:
-    check = HttpCheck("web", 80, "/healthz")
-    assert check.request == (
+def test_an_http_check_sends_a_plain_get() -> None:
+    assert HttpCheck("web", 80, "/healthz").request == (
         b"GET /healthz HTTP/1.1\r\nHost: web:80\r\nUser-Agent: coord\r\nAccept: */*\r\nConnection: close\r\n\r\n"
     )
-    for head in (b"HTTP/1.1 200 OK\r\n", b"HTTP/1.0 204", b"HTTP/1.1 302 Found\r\nLocation: /"):
-        assert check.failure_in(head) == ""
-    assert check.failure_in(b"HTTP/1.1 503 Service Unavailable\r\n") == "http://web:80/healthz: status 503"
-    assert check.failure_in(b"HTTP/1.1 199 Odd\r\n") == "http://web:80/healthz: status 199"
-    for head in (b"", b"220 mail.example ESMTP\r\n", b"HTTP/1.1 \r\n", b"HTTP/1.1 OK 200\r\n", b"\r\nHTTP/1.1 200 OK"):
-        assert check.failure_in(head) == "http://web:80/healthz: the answer is not HTTP"
+
+
+@pytest.mark.parametrize(
+    ("location", "target"),
+    [
+        (b"/b", "/b"),
+        (b"c?x=1#top", "/a/c?x=1"),
+        (b"../c", "/c"),
+        (b"?full=1", "/a/b?full=1"),
+        (b"HTTP://WEB", "/"),
+        (b"//web:80/b", "/b"),
+        ("/%41 ü\r\0".encode(), "/%41%20%C3%BC%0D%00"),
+        (b"https://web:80/b", None),
+        (b"http://web:81/b", None),
+        (b"//other/b", None),
+        (b"http://web@other/b", None),
+        (b"mailto:web", None),
+        (b"http://web:x/b", None),
+        (b"http://[web/b", None),
+    ],
+)
+def test_only_a_redirect_within_the_server_is_followed(location: bytes, target: str | None) -> None:
+    assert HttpCheck("web", 80, "/a/b").redirected(location) == (target and HttpCheck("web", 80, target))
 
 
 def test_only_several_failures_in_a_row_change_the_health() -> None:
@@ -138,6 +154,61 @@ def test_an_http_check_reads_the_status() -> None:
     assert "Connection refused" in against(None, "/healthz")
 
 
+HINTS = b"HTTP/1.1 103 Early Hints\r\nLink: </site.css>\r\nLocation: /no\r\n\r\n"
+NOT_HTTP = "the answer is not HTTP"
+
+
+@pytest.mark.parametrize(
+    ("parts", "why"),
+    [
+        ([b"HTTP/1.0 204"], ""),
+        ([b"HTTP/1.1 302 Found\r\nServer: no location"], ""),
+        ([b"HTTP/1.1 304 Same\r\nLocation: /other\r\n\r\n"], ""),
+        ([b"HTTP/1.1 302 Found\r\n\r\nLocation: /in-the-body\r\n"], ""),
+        ([b"HTTP/1.1 302 Found\r\nLocation: https://127.0.0.1/\r\n\r\n"], ""),
+        ([HINTS + b"HTTP/1.1 200 OK\r\n"], ""),
+        ([b"HTTP/1.1 100 Continue\n\n", HINTS[:-1], b"\nHTTP/1.1 200 OK\r\n"], ""),
+        ([HINTS * 500 + b"HTTP/1.1 503 No\r\n"], "status 503"),
+        ([HINTS], NOT_HTTP),
+        ([b"220 mail.example ESMTP\r\n"], NOT_HTTP),
+        ([b"HTTP/1.1 \r\n"], NOT_HTTP),
+        ([b"HTTP/1.1 2000\r\n"], NOT_HTTP),
+        ([b"HTTP/1.1 OK 200\r\n"], NOT_HTTP),
+        ([b"\r\nHTTP/1.1 200 OK"], NOT_HTTP),
+    ],
+)
+def test_the_final_status_decides_a_check(parts: list[bytes], why: str) -> None:
+    assert against(answering(*parts), "/healthz") == (why and f"http://127.0.0.1:PORT/healthz: {why}")
+
+
+def counting_down(status: int, last: int, pause_s: float = 0) -> Serve:
+    """Return a server that redirects /3 to /2 and so on, and answers /0 with the status `last`."""
+
+    async def serve(stream: trio.SocketStream) -> None:
+        left = int((await stream.receive_some()).split()[1][1:])
+        await trio.sleep(pause_s)
+        head = b"HTTP/1.1 %d\r\nSet-Cookie: %s\r\nLOCATION:  %d \r\n\r\n"
+        with suppress(trio.BrokenResourceError):
+            await stream.send_all(HINTS + head % (status if left else last, b"x" * 10_000, left - 1))
+
+    return serve
+
+
+@pytest.mark.parametrize("status", [301, 302, 303, 307, 308])
+def test_the_page_behind_a_redirect_decides(status: int) -> None:
+    assert against(counting_down(status, 200), "/1") == ""
+    assert against(counting_down(status, 503), "/1") == "http://127.0.0.1:PORT/1: status 503, after a redirect to /0"
+
+
+def test_five_redirects_are_followed_and_a_sixth_passes() -> None:
+    assert "status 503" in against(counting_down(302, 503), "/5")
+    assert against(counting_down(302, 503), "/6") == ""
+
+
+def test_all_redirects_share_one_timeout() -> None:
+    assert against(counting_down(302, 200, 0.03), "/5", 0.1) == "http://127.0.0.1:PORT/5: no answer within 0.1 s"
+
+
 class Ambiguous:
     def __bool__(self) -> bool:
         raise ValueError("use any()")
@@ -177,7 +248,7 @@ def test_a_socket_that_seems_readable_too_early_is_read_again(monkeypatch: pytes
             ours.setblocking(False)
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(answer_late, theirs)
-                assert await checks._first_line(ours, HttpCheck("web", 80, "/")) == b"HTTP/1.1 200 OK\r\n"
+                assert await checks._receive(ours) == b"HTTP/1.1 200 OK\r\n"
 
     async def answer_late(theirs: socket.socket) -> None:
         await trio.sleep(0.05)
@@ -203,8 +274,8 @@ def test_an_https_check_verifies_the_certificate_and_the_status(name, status, wh
 
     async def answer(stream) -> None:
         with suppress(trio.BrokenResourceError):
-            assert (await stream.receive_some()).startswith(b"GET /health ")
-            await stream.send_all(b"HTTP/1.1 %d\r\n\r\n" % status)
+            is_moved = (await stream.receive_some()).startswith(b"GET /health ")
+            await stream.send_all(HINTS + b"HTTP/1.1 %d\r\nLocation: /health/\r\n\r\n" % (308 if is_moved else status))
 
     async def main() -> str:
         listeners = await trio.open_ssl_over_tcp_listeners(0, context, host="127.0.0.1")

@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 import inspect
+import re
 import socket
 import ssl
 from collections.abc import Awaitable, Callable
 from functools import partial
+from string import punctuation
 from typing import Final, TypeAlias, TypeVar
-from urllib.parse import urlsplit
+from urllib.parse import SplitResult, quote, urljoin, urlsplit
 
-from attrs import define, field, frozen
+from attrs import define, evolve, field, frozen
 
 from coord.client.recipes.workers.work.kinds import is_undone
 from coord.runtime.current import current_loop
@@ -19,8 +21,12 @@ from coord.transport.tcp import connect, write_all
 
 Result = TypeVar("Result")
 
-HEAD_BYTES_MAX: Final = 8 * 1024
-"""At most about this many bytes of the response to an HTTP health check are read."""
+HEAD_BYTES_MAX: Final = 256 * 1024
+"""At most about this many bytes of the response to an HTTP health check are read, including any interim answers."""
+REDIRECTS_MAX: Final = 5
+_REDIRECTS: Final = (301, 302, 303, 307, 308)
+_DEFAULT_PORTS: Final = {"http": 80, "https": 443}
+_RECEIVE_BYTES: Final = 8 * 1024
 HUNG_RUNS_MAX: Final = 4
 """If this many earlier runs of a health check are still hanging, the check fails without starting another run. The
 limit is above 1, so that a single hung run does not keep the instance deregistered."""
@@ -40,7 +46,7 @@ class TcpCheck:
 
 @frozen
 class HttpCheck:
-    """Passes if the answer to a GET has a status from 200 to 399. Redirects are not followed."""
+    """Passes if the answer to a GET has a status from 200 to 399, after up to five redirects within the server."""
 
     host: str
     port: int
@@ -49,8 +55,11 @@ class HttpCheck:
     tls: ssl.SSLContext | None = field(default=None, eq=bool)
 
     def __str__(self) -> str:
-        scheme = "http" if self.tls is None else "https"
-        return f"{scheme}://{_host_and_port(self.host, self.port)}{self.target}"
+        return f"{self._scheme}://{_host_and_port(self.host, self.port)}{self.target}"
+
+    @property
+    def _scheme(self) -> str:
+        return "http" if self.tls is None else "https"
 
     @property
     def request(self) -> bytes:
@@ -64,16 +73,18 @@ class HttpCheck:
         )
         return "\r\n".join((*lines, "", "")).encode()
 
-    def failure_in(self, head: bytes) -> str:
-        """Return why the HTTP response that starts with `head` fails the check, or an empty string if it passes.
+    def redirected(self, location: bytes) -> HttpCheck | None:
+        """Return the check of the page that a `Location` header names, or None unless this server has that page.
 
-        Only the status line is needed.
+        Another server, such as that of a login page, says nothing about this instance's health.
         """
-        parts = head.split(b"\r\n", 1)[0].split(maxsplit=2)
-        if len(parts) < 2 or not parts[0].startswith(b"HTTP/1.") or not parts[1].isdigit():
-            return f"{self}: the answer is not HTTP"
-        status = int(parts[1])
-        return "" if 200 <= status < 400 else f"{self}: status {status}"
+        try:
+            # Servers send spaces and raw UTF-8 here, which a request line must not have.
+            url = urlsplit(urljoin(str(self), quote(location, safe=punctuation)))
+            is_same = url.scheme == self._scheme and (url.hostname, _port_of(url)) == (self.host, self.port)
+        except ValueError:
+            return None
+        return evolve(self, target=_target_of(url)) if is_same else None
 
 
 Check: TypeAlias = TcpCheck | HttpCheck | Callable[[], object]
@@ -140,13 +151,19 @@ def parse_check(text: str) -> TcpCheck | HttpCheck:
     if url.username is not None or url.fragment:
         raise ValueError(f"check {text!r}: the URL of a health check must not contain a user name or a #fragment")
     if url.scheme != "tcp":
-        target = (url.path or "/") + (f"?{url.query}" if url.query else "")
-        if url.scheme == "https":
-            return HttpCheck(host, 443 if port is None else port, target, ssl.create_default_context())
-        return HttpCheck(host, 80 if port is None else port, target)
+        tls = ssl.create_default_context() if url.scheme == "https" else None
+        return HttpCheck(host, _port_of(url), _target_of(url), tls)
     if port is None or url.path not in ("", "/") or url.query:
         raise ValueError(f"check {text!r}: expected tcp://host:port")
     return TcpCheck(host, port)
+
+
+def _port_of(url: SplitResult) -> int:
+    return _DEFAULT_PORTS[url.scheme] if url.port is None else url.port
+
+
+def _target_of(url: SplitResult) -> str:
+    return (url.path or "/") + (f"?{url.query}" if url.query else "")
 
 
 def _host_and_port(host: str, port: int) -> str:
@@ -206,8 +223,7 @@ async def run_check(check: Check, timeout: float) -> str:
                 (await connect(check.host, check.port)).close()
                 return ""
             if isinstance(check, HttpCheck):
-                with await connect(check.host, check.port) as sock:
-                    return check.failure_in(await _first_line(sock, check))
+                return await _run_http(check)
             return await _call(check)
         return _no_answer(check, timeout)
     except (BrokenPipeError, ConnectionResetError):
@@ -225,12 +241,60 @@ def _no_answer(check: Check, timeout: float) -> str:
     return f"{_name_of(check)}: no answer within {timeout:g} s"
 
 
-async def _first_line(sock: socket.socket, check: HttpCheck) -> bytes:
-    receive = await _send_request(sock, check)
-    head = b""
-    while b"\n" not in head and len(head) < HEAD_BYTES_MAX and (more := await receive()):
-        head += more
-    return head
+async def _run_http(check: HttpCheck) -> str:
+    """Request the check's page, follow its redirects, and return why the last answer fails the check, if it does."""
+    page = check
+    for redirects in range(REDIRECTS_MAX + 1):
+        with await connect(page.host, page.port) as sock:
+            status, location = await _read_answer(_Lines(await _send_request(sock, page)))
+        if redirects == REDIRECTS_MAX or not location or (following := page.redirected(location)) is None:
+            break
+        page = following
+    if 200 <= status < 400:
+        return ""
+    why = f"status {status}" if status else "the answer is not HTTP"
+    return f"{check}: {why}" + (f", after a redirect to {page.target:.200}" if redirects else "")
+
+
+@define
+class _Lines:
+    """Splits the start of an HTTP response into lines. A small install of the client has no h11 for that."""
+
+    _receive: Callable[[], Awaitable[bytes]]
+    _data: bytes = b""
+    _start: int = 0
+
+    async def next(self) -> bytes:
+        """Return the next line without its ending. After the response or `HEAD_BYTES_MAX`, all lines are empty."""
+        while (end := self._data.find(b"\n", self._start)) < 0:
+            if len(self._data) >= HEAD_BYTES_MAX or not (more := await self._receive()):
+                end = len(self._data)
+                break
+            self._data += more
+        line = self._data[self._start : end]
+        self._start = end + 1
+        return line.removesuffix(b"\r")
+
+
+async def _read_answer(lines: _Lines) -> tuple[int, bytes]:
+    """Return the final status of a response, or 0 if it is not HTTP, and the `Location` if it is a redirect.
+
+    No more is read than that needs, so a page that is slow after its status line still passes.
+    """
+    # Any number of interim answers, such as 103 Early Hints, may come first (RFC 9110 §15.2).
+    while 100 <= (status := _status_in(await lines.next())) < 200:
+        while await lines.next():
+            pass
+    while status in _REDIRECTS and (header := await lines.next()):
+        name, _, value = header.partition(b":")
+        if name.lower() == b"location":
+            return status, value.strip()
+    return status, b""
+
+
+def _status_in(line: bytes) -> int:
+    found = re.match(rb"\s*HTTP/1\.\S*\s+(\d{3})(?!\S)", line)
+    return int(found[1]) if found else 0
 
 
 async def _send_request(sock: socket.socket, check: HttpCheck) -> Callable[[], Awaitable[bytes]]:
@@ -260,7 +324,7 @@ async def _receive(sock: socket.socket) -> bytes:
     while True:
         await current_loop().wait_readable(sock.fileno())
         try:
-            return sock.recv(HEAD_BYTES_MAX)
+            return sock.recv(_RECEIVE_BYTES)
         except BlockingIOError:
             continue
 
