@@ -26,7 +26,7 @@ CERTIFICATE_DAYS: Final = 730
 
 _DAYS_MAX: Final = 36500
 _NAME_MAX: Final = 64
-"""X.509's limit for a common name, in characters."""
+"""X.509's limit for a common name. The standard counts characters, but `cryptography` counts bytes of UTF-8."""
 _HOST_MAX: Final = 253
 _LABEL: Final = r"(?!-)[A-Za-z0-9_-]{1,63}(?<!-)"
 _HOST_NAME: Final = re.compile(rf"(\*\.)?({_LABEL}\.)*(?![0-9]+\Z){_LABEL}")
@@ -87,9 +87,9 @@ def read_days(days: int) -> int:
 
 
 def _check_name(name: str) -> None:
-    if len(name) > _NAME_MAX:
-        text = f"{quote(name)} has {len(name)} characters, but a certificate's name may have at most {_NAME_MAX}"
-        raise bad_arguments(text, hint="put a shorter name first")
+    if (size := len(name.encode())) > _NAME_MAX:
+        text = f"{quote(name)} has {size} bytes in UTF-8, but a certificate's name may have at most {_NAME_MAX}"
+        raise bad_arguments(text, hint="choose a shorter name; a node's long host name can follow that name")
     if name.lower() == "ca":
         raise bad_arguments(f"the name {name} is reserved for the CA's files", hint="choose another name")
 

@@ -62,6 +62,22 @@ def test_a_malformed_endpoint_is_refused_with_its_text(text: str) -> None:
         parse_endpoint(text)
 
 
+@pytest.mark.parametrize(
+    ("text", "why"),
+    [
+        ("a:1 b:2", "with commas"),
+        ("n1 n2", "with commas"),
+        ("http://a:1\nhttp://b:2", "with commas"),
+        ("[::1]:1\t[::2]:2", "with commas"),
+        ("n1:1:2", "is not a port"),
+        ("fe80::1%eth0", "an IPv6 address must be written as"),
+    ],
+)
+def test_only_an_ipv6_address_is_told_to_use_brackets(text: str, why: str) -> None:
+    with pytest.raises(ValueError, match=why):
+        parse_endpoints(text)
+
+
 @pytest.mark.parametrize("text", ["n1/coord", "n1:80/coord/", "https://n1/a:b", "ws://[::1]:80/infra/coord"])
 def test_an_endpoint_with_a_path_is_told_what_a_gateway_needs(text: str) -> None:
     with pytest.raises(ValueError, match="cannot have a path; a gateway needs a name or a port of its own for coord"):
