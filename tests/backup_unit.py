@@ -10,11 +10,11 @@ UNIT = Path(__file__).parents[1] / "configs/coord-backup.service"
 
 
 def command_of_unit(credentials, program=f"{sys.executable} -m coord", **backup_env):
-    """Return the unit's command with the variables that systemd would set. A pause prints its length and returns."""
+    """Return the unit's command with the variables that systemd would set."""
     unit = UNIT.read_text().replace("\\\n", " ")
     (line,) = re.findall(r"(?m)^ExecStart=(.*)", unit)
-    *shell, script = shlex.split(line.replace("$$", "$").replace("/usr/local/bin/coord", program))
+    command = shlex.split(line.replace("$$", "$").replace("/usr/local/bin/coord", program))
     defaults = dict(re.findall(r"(?m)^Environment=(\w+)=(.*)", unit))
     variables = defaults | backup_env | {"CREDENTIALS_DIRECTORY": os.fspath(credentials)}
     settings = [f"{name}={value}" for name, value in variables.items()]
-    return ["env", *settings, *shell, f'sleep() {{ echo "pause $1"; }}; {script}']
+    return ["env", *settings, *command]

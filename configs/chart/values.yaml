@@ -37,7 +37,8 @@ bucket:
   serviceAccount: ""
   keep: 7
   schedule: "0 3 * * *"
-  # The longest time between two runs of the schedule, such as 24h. With it, an alert fires when a backup is overdue.
+  # The longest time between two runs of the schedule, so that an alert fires when a backup is overdue.
+  # Empty means 24h with the default schedule, and no alert with any other.
   expectEvery: ""
 
 # POD/FILE: a backup in /backups of that pod. It is restored when all members are empty, and only once.

@@ -66,6 +66,12 @@ def store(port: int, monkeypatch: pytest.MonkeyPatch) -> S3Store:
     return store_at(port)
 
 
+@pytest.fixture(autouse=True)
+def one_try(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Spare the failing saves here their pauses. `test_upload.py` tests the retries."""
+    monkeypatch.setattr("coord.cli.commands.backups.snapshot.upload.RETRY_PAUSES_S", ())
+
+
 @pytest.fixture(scope="module")
 def filled(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
     with Server(tmp_path_factory.mktemp("filled")) as node:
@@ -254,7 +260,7 @@ def test_an_odd_name_stops_no_save_and_no_restore(
 def test_the_backups_of_three_hosts_go_on_when_one_is_killed(store: S3Store, tmp_path: Path) -> None:
     cluster = ProcessCluster(tmp_path, 3)
     (tmp_path / "profile").write_text(f"endpoints = {json.dumps(cluster.endpoints.split(','))}")
-    settings = {"BACKUP_URL": f"{ROOT}/three/", "BACKUP_KEEP": "4", "BACKUP_EXPECT_EVERY": "24h"}
+    settings = {"BACKUP_URL": f"{ROOT}/three/", "BACKUP_KEEP": "4"}
 
     def save_at_once(count: int) -> None:
         cluster.put("day")
@@ -263,7 +269,6 @@ def test_the_backups_of_three_hosts_go_on_when_one_is_killed(store: S3Store, tmp
         for one in runs:
             said = one.communicate(timeout=5 * WAIT_S)[0].decode()
             assert one.returncode == 0, said
-            assert "pause" not in said
             assert "Warning" not in said
 
     def intervals() -> list[float]:

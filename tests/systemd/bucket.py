@@ -43,14 +43,13 @@ def start_timer(members: list[Host], variables: str, make_profile: str = "") -> 
 
 
 def check_failure_fails_the_unit(host: Host) -> None:
-    """The unit fails after three tries, and nothing keeps it from running again at once."""
+    """The unit fails at once with wrong credentials, and nothing keeps it from running again."""
     host.run(f"sed -i s/{SECRET}/wrong-{SECRET}/ /etc/coord/backup.env")
     host.run("systemctl start --no-block coord-backup")
-    host.until("[ $(journalctl -u coord-backup -o cat | grep -c '^Error: ') -ge 2 ]")
     host.until("systemctl is-failed coord-backup")
     journal = host.until("journalctl -u coord-backup -o cat | grep -C99 'Error: .*credentials'")
     assert SECRET not in journal
-    host.until("[ $(journalctl -u coord-backup -o cat | grep -c '^Error: ') = 3 ]")
+    assert journal.count("Error: ") == 1
     host.run(f"sed -i s/wrong-{SECRET}/{SECRET}/ /etc/coord/backup.env; systemctl start coord-backup")
 
 

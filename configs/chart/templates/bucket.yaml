@@ -8,6 +8,10 @@
 {{- if not (regexMatch "^(never|([0-9]+[wdhms])*0*[1-9][0-9]*[wdhms]([0-9]+[wdhms])*)?$" ($bucket.expectEvery | default "")) }}
 {{- fail "the value bucket.expectEvery must be a duration in whole numbers, such as 24h or 1h30m, or never" }}
 {{- end }}
+{{- /* The default interval is here and not in values.yaml, where --reuse-values would miss it and other schedules would get it. */}}
+{{- $daily := "0 3 * * *" }}
+{{- $schedule := $bucket.schedule | default $daily }}
+{{- $expectEvery := $bucket.expectEvery | default (eq $schedule $daily | ternary "24h" "") }}
 {{- /* The pod is like those of the other Jobs. Its name differs, or their clean-up would delete a running backup. */}}
 {{- $job := include "coord.job" . | fromYaml }}
 {{- $labels := set $job.metadata.labels "app.kubernetes.io/name" (print $name "-bucket") }}
@@ -22,7 +26,7 @@ metadata:
     argocd.argoproj.io/ignore-healthcheck: "true"
     argocd.argoproj.io/sync-options: Force=true,Replace=true
 spec:
-  schedule: {{ $bucket.schedule | default "0 3 * * *" | quote }}
+  schedule: {{ quote $schedule }}
   concurrencyPolicy: Forbid
   jobTemplate:
     metadata:
@@ -69,7 +73,7 @@ spec:
               args:
                 - {{ include "coord.argument" $bucket.url }}
                 - --keep={{ $bucket.keep | default 7 | int64 }}
-                {{- with $bucket.expectEvery }}
+                {{- with $expectEvery }}
                 - --expect-every={{ . }}
                 {{- end }}
                 - --profile=/etc/coord-profile/profile.toml

@@ -117,6 +117,7 @@ def _wait_for_failure() -> None:
     until(lambda: "does not answer" in attempt(f"{KUBECTL} logs {_JOBS}")[1], "a Job says why it cannot save")
     # Each later run is now too late. Argo CD would undo a change of the schedule.
     sh(f"""{KUBECTL} patch cronjob coord-bucket -p '{{"spec": {{"startingDeadlineSeconds": 0}}}}'""")
-    until(lambda: "active" not in _status(), "the Job ends")
+    # The Job starts three pods in turn, and each tries its save three times.
+    until(lambda: "active" not in _status(), "the Job ends", 600)
     assert "Failed" in sh(f"{KUBECTL} get jobs {_JOBS} -o jsonpath={{..conditions[*].type}}").split()
     assert _status()["lastSuccessfulTime"] < _status()["lastScheduleTime"]

@@ -82,8 +82,13 @@ def _check_bucket() -> None:
     assert "coord-bucket" in str(objects["NetworkPolicy"])
     assert objects["StatefulSet"] == _objects("")["StatefulSet"], "the members would restart"
     assert "ends in a slash" in refused(f"{_RENDER} --set bucket.url=s3://vault/file")
-    assert "--expect-every" not in str(objects["CronJob"])
-    assert "'--expect-every=24h'" in str(_objects(f"{value},bucket.expectEvery=24h")["CronJob"])
+    assert "--expect-every=24h" in container["args"]
+    # With --reuse-values, the values of an older release may be missing.
+    assert "'--expect-every=24h'" in str(_objects(f"{value},bucket.expectEvery=null,bucket.schedule=null")["CronJob"])
+    assert "'--expect-every=never'" in str(_objects(f"{value},bucket.expectEvery=never")["CronJob"])
+    weekly = f"{value},bucket.schedule=@weekly"
+    assert "--expect-every" not in str(_objects(weekly)["CronJob"])
+    assert "'--expect-every=7d'" in str(_objects(f"{weekly},bucket.expectEvery=7d")["CronJob"])
     for wrong in ("daily", "0h"):
         assert "such as 24h" in refused(f"{_RENDER} {value},bucket.expectEvery={wrong}")
     assert "rename the team" in refused(f"{_RENDER} {value},teams.bucket-backup.namespace=a/")

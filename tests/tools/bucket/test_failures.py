@@ -10,7 +10,7 @@ import pytest
 from coord.tools.bucket.failures import DeniedError, MissingError, check_variables, explain
 from coord.tools.bucket.storage import Storage
 from coord.tools.bucket.url import parse_url
-from coord.tools.errors import CommandError
+from coord.tools.errors import CommandError, NotYetError
 from tests.cli.runners import run_here
 
 URL = parse_url("s3://vault/coord/")
@@ -120,7 +120,11 @@ def answer(status: int, code: str, message: str) -> str:
         (403, "SignatureDoesNotMatch", "list", CommandError, "rejected the credentials"),
         (403, "RequestTimeTooSkewed", "write", CommandError, "clock"),
         (404, "NoSuchKey", "read", MissingError, "it does not exist"),
-        (404, "NoSuchUpload", "write", MissingError, "responded with"),
+        (404, "NoSuchUpload", "write", NotYetError, "responded with"),
+        (400, "RequestTimeout", "write", NotYetError, "responded with"),
+        (429, "TooManyRequests", "write", NotYetError, "responded with"),
+        (502, "BadGateway", "list", NotYetError, "responded with"),
+        (501, "NotImplemented", "write", CommandError, "responded with"),
         (404, "NoSuchBucket", "write", CommandError, "the bucket s3://vault does not exist"),
         (412, "PreconditionFailed", "read", CommandError, "replaced while it was being read"),
         (412, "PreconditionFailed", "write", CommandError, "responded with"),

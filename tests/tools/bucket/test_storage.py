@@ -36,7 +36,7 @@ def bucket(monkeypatch: pytest.MonkeyPatch) -> Iterator[FakeS3]:
 
 
 def write(data: bytes, *, is_name_new: bool = False) -> None:
-    with Storage.of(URL).writing(URL, is_name_new=is_name_new) as send:
+    with Storage.of(URL).writing(URL, len(data), is_name_new=is_name_new) as send:
         send(data[:-3])
         send(data[-3:])
 
@@ -111,6 +111,20 @@ def test_an_upload_counts_if_only_its_confirmation_was_lost(denied: str, is_name
     bucket.faults = {"complete": [done_but_failed], denied: [refuses(403, "AccessDenied")] * 2}
     write(LARGE, is_name_new=is_name_new)
     assert (bucket.seen.count("complete"), bucket.objects[URL.key] == LARGE) == (2, True)
+
+
+@pytest.mark.parametrize(("size", "part"), [(0, 5 * MIB), (50_000 * MIB, 5 * MIB), (50_000 * MIB + 1, 5 * MIB + 1)])
+def test_parts_grow_only_to_fit_into_ten_thousand(size: int, part: int, bucket: FakeS3) -> None:
+    sizes: list[int] = []
+
+    def measure(answer: Callable[[], Answer]) -> Answer:
+        sizes.extend(len(data) for _, data in sorted(bucket._parts[URL.key].items()))
+        return answer()
+
+    bucket.faults = {"complete": [measure]}
+    with Storage.of(URL).writing(URL, size) as send:
+        send(LARGE)
+    assert sizes == [part, len(LARGE) - part]
 
 
 def test_a_denied_cleanup_does_not_hide_that_an_upload_has_arrived(bucket: FakeS3) -> None:

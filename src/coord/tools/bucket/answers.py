@@ -20,6 +20,12 @@ from coord.helpers.redaction import HIDDEN
 _REQUEST: Final = re.compile(r"Error performing ([A-Z]+) (https?://)(?:[^/\s]*@)?([^/\s?]+)(\S*)")
 _ANSWER: Final = re.compile(r"(?s)Server returned (?:non-2xx status code: (\d{3})[^:]*|error response)(?:: (.*))?")
 _REFUSED_DELETE: Final = re.compile(r"(?s)DeleteObjects request failed for key .*?: (.*) \(code: (.*)\)")
+_TRANSIENT_STATUSES: Final = ("408", "429", "500", "502", "503", "504")
+_TRANSIENT_CODES: Final = (
+    *("RequestTimeout", "RequestTimeoutException", "IncompleteBody"),  # the connection has stalled or broken
+    *("InternalError", "ServiceUnavailable", "SlowDown"),  # these can also come with the status 200
+    *("OperationAborted", "ConditionalRequestConflict", "NoSuchUpload"),  # a new upload starts afresh
+)
 _SECRET_NAME: Final = re.compile(r"(AWS|GOOGLE|AZURE)_.*(KEY|SECRET|TOKEN|SAS|PASSWORD).*")
 _SECRET_SHAPES: Final = (
     r"(://)\S*(?=@)",
@@ -80,6 +86,11 @@ class Answer:
     def may_pass(self) -> bool:
         """True if the failure may be transient: the connection succeeded, but no complete response arrived."""
         return self.is_lost and "kind: Connect," not in self.cause
+
+    @property
+    def is_transient_refusal(self) -> bool:
+        """True if the server answered with an error that can go away by itself."""
+        return self.status in _TRANSIENT_STATUSES or self.code in _TRANSIENT_CODES
 
     @property
     def is_of_cleanup(self) -> bool:

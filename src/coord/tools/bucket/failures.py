@@ -6,12 +6,12 @@ A message includes advice only if that reason leaves no doubt about the remedy.
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Final
 
 from coord.tools.bucket.answers import Answer, without_secrets
 from coord.tools.bucket.url import BucketUrl
-from coord.tools.errors import CommandError
+from coord.tools.errors import CommandError, NotYetError
 
 _CREDENTIALS: Final = {
     "AWS": "AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY",
@@ -40,6 +40,14 @@ class MissingError(CommandError):
     """The object does not exist. Its bucket may be missing too, since the response does not always say."""
 
 
+class UnconfirmedError(NotYetError):
+    """The last step of an upload failed, but the storage may have carried it out. `has_arrived` asks the storage."""
+
+    def __init__(self, text: str, has_arrived: Callable[[], bool]) -> None:
+        super().__init__(text)
+        self.has_arrived = has_arrived
+
+
 def check_variables(url: BucketUrl, environ: Mapping[str, str]) -> None:
     """Raise `CommandError` for environment variables whose values would make `obstore` panic with a stack trace."""
     for name, value in environ.items():
@@ -57,14 +65,19 @@ def _is_endpoint(text: str) -> bool:
 
 
 def explain(error: str, action: str, url: BucketUrl, environ: Mapping[str, str]) -> CommandError:
-    """Convert the text of an `obstore` error into a `CommandError`. `action` is a verb, such as "read"."""
+    """Convert the text of an `obstore` error into a `CommandError`. `action` is a verb, such as "read".
+
+    The result is a `NotYetError` if the failure can go away by itself.
+    """
     failed = f"cannot {action} {url}"
     answer = Answer.of(error)
     summary = answer.summary
     if re.search(r"Missing (AccessKeyId|SecretAccessKey)", summary) or answer.path.startswith(_OF_METADATA):
         reason = f"{answer.server}: {_said(answer) or answer.network_reason}" if answer.server else summary
         reason = without_secrets(reason, environ)
-        return CommandError(f"{failed}: no credentials were found, so set {_CREDENTIALS[url.cloud]} ({reason})")
+        # Silence is no transient failure here, because a host outside a cloud has no metadata service.
+        kind = NotYetError if answer.is_transient_refusal else CommandError
+        return kind(f"{failed}: no credentials were found, so set {_CREDENTIALS[url.cloud]} ({reason})")
     if answer.status:
         return _refusal(answer, action, url, environ)
     if "redirect without LOCATION" in summary:
@@ -77,7 +90,7 @@ def explain(error: str, action: str, url: BucketUrl, environ: Mapping[str, str])
     if answer.tls_reason:
         return CommandError(f"{failed}: {_tls_failure(answer, environ)}")
     if answer.is_lost:
-        return CommandError(f"{failed}: {_silence(answer, environ)}")
+        return NotYetError(f"{failed}: {_silence(answer, environ)}")
     first_line = summary.partition("\n")[0]
     return CommandError(f"{failed}: {without_secrets(first_line, environ)}")
 
@@ -94,9 +107,7 @@ def _refusal(answer: Answer, action: str, url: BucketUrl, environ: Mapping[str, 
     code = answer.code
     said = without_secrets(_said(answer), environ)
     if answer.is_of_cleanup:
-        return CommandError(
-            f"{failed}: {server} did not confirm the upload, and removing its parts failed too ({said})"
-        )
+        return NotYetError(f"{failed}: {server} did not confirm the upload, and removing its parts failed too ({said})")
     if code in _BAD_REGION and re.search(r"(?i)region|location|endpoint", answer.message):
         return CommandError(f"{failed}: the bucket is in another region, so set AWS_REGION to that region ({said})")
     if code in ("NoSuchBucket", "ContainerNotFound") or (status == "404" and action == "list"):
@@ -105,6 +116,8 @@ def _refusal(answer: Answer, action: str, url: BucketUrl, environ: Mapping[str, 
         return CommandError(f"{failed}: {server} rejected the credentials ({said})")
     if code == "RequestTimeTooSkewed":
         return CommandError(f"{failed}: this host's clock differs too much from that of {server} ({said})")
+    if answer.is_transient_refusal:
+        return NotYetError(f"{failed}: {server} responded with {said}")
     kind = {"403": DeniedError, "404": MissingError}.get(status, CommandError)
     if action == "write" and url.cloud == "AWS" and _wants_checksum(said) and "AWS_CHECKSUM_ALGORITHM" not in environ:
         return kind(f"{failed}: {server} asks for a checksum, so set AWS_CHECKSUM_ALGORITHM=sha256 ({said})")

@@ -7,6 +7,7 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from datetime import timedelta
+from functools import partial
 from typing import TYPE_CHECKING, Final, TypeVar
 
 import obstore
@@ -16,16 +17,25 @@ from obstore.store import ObjectStore, from_url
 
 from coord.limits import MIB
 from coord.tools.bucket.answers import Answer
-from coord.tools.bucket.failures import DeniedError, MissingError, OddNameError, check_variables, explain
+from coord.tools.bucket.failures import (
+    DeniedError,
+    MissingError,
+    OddNameError,
+    UnconfirmedError,
+    check_variables,
+    explain,
+)
 from coord.tools.bucket.url import BucketUrl
-from coord.tools.errors import CommandError
+from coord.tools.errors import CommandError, NotYetError
 
 if TYPE_CHECKING:
     from obstore import GetOptions, ObjectMeta
 
 _PART_BYTES: Final = 5 * MIB
-"""The size of each part of a transfer. It is the smallest that S3 accepts in a multipart upload, which can have up to
-10 000 parts."""
+"""The usual size of each part of a transfer, and the smallest that S3 accepts in a multipart upload. Larger parts need
+more memory, and a faster link."""
+_PARTS_MAX: Final = 10_000
+"""The most parts that S3 accepts in one upload."""
 _PARTS_AT_ONCE: Final = 2
 SILENCE_S: Final = 30.0
 """A request fails after this long without an answer. The whole transfer has no time limit."""
@@ -129,14 +139,18 @@ class Storage:
         return self._ask("read", version.url, get)
 
     @contextmanager
-    def writing(self, url: BucketUrl, *, is_name_new: bool = False) -> Iterator[Callable[[bytes], None]]:
+    def writing(
+        self, url: BucketUrl, size_bytes_max: int, *, is_name_new: bool = False
+    ) -> Iterator[Callable[[bytes], None]]:
         """Yield a function that appends bytes to a new object, which appears only if the `with` block succeeds.
 
-        Pass `is_name_new` if any object with this name must be a backup of the same cluster at the same moment. After
-        an ambiguous failure, the existence of the name then counts as success.
+        The parts are large enough for an object of `size_bytes_max`. Pass `is_name_new` if any object with this name
+        must be a backup of the same cluster at the same moment. After an ambiguous failure, the existence of the name
+        then counts as success.
         """
+        part_bytes = max(_PART_BYTES, -(-size_bytes_max // _PARTS_MAX))
         with _explained("write", url):
-            writer = obstore.open_writer(self._store, url.key, buffer_size=_PART_BYTES, max_concurrency=_PARTS_AT_ONCE)
+            writer = obstore.open_writer(self._store, url.key, buffer_size=part_bytes, max_concurrency=_PARTS_AT_ONCE)
 
         is_answering = True
         tail = b""
@@ -160,12 +174,15 @@ class Storage:
                 with suppress(BaseError, OSError):
                     writer.__exit__(type(error), error, None)
             raise
-        with _explained("write", url):
-            try:
-                writer.close()
-            except _ERRORS as error:
-                if not (Answer.of(str(error)).may_be_written and self._has_arrived(url, tail, is_name_new)):
-                    raise
+        has_arrived = partial(self._has_arrived, url, tail, is_name_new)
+        try:
+            writer.close()
+        except _ERRORS as error:
+            if not (Answer.of(str(error)).may_be_written and has_arrived()):
+                failure = explain(str(error), "write", url, os.environ)
+                if isinstance(failure, NotYetError):
+                    failure = UnconfirmedError(failure.text, has_arrived)
+                raise failure from None
 
     def _has_arrived(self, url: BucketUrl, tail: bytes, is_name_new: bool) -> bool:
         """Return True if the object was stored even though its write reported an error.

@@ -29,36 +29,19 @@ def test_a_pipe_is_never_reported_as_a_backup():
     assert b"save to a file or URL" in error
 
 
-def run_unit(tmp_path, failures, then="echo saved", **backup_env):
-    """Run the unit with a program that logs its arguments, fails the first `failures` times, and else runs `then`."""
-    program = tmp_path / "coord"
-    count = f'echo >> tries; [ "$(wc -l < tries)" -gt {failures} ] || exit 1'
-    program.write_text(f'printf "[%s]" "$@" >&2; echo >&2; {count}; {then}')
+@pytest.mark.parametrize(
+    ("backup_env", "flags"),
+    [
+        ({}, "[--keep=21][--profile=/keys/profile][--expect-every=24h]"),
+        ({"BACKUP_KEEP": "3", "BACKUP_EXPECT_EVERY": "7d"}, "[--keep=3][--profile=/keys/profile][--expect-every=7d]"),
+        ({"BACKUP_EXPECT_EVERY": ""}, "[--keep=21][--profile=/keys/profile]"),
+    ],
+)
+def test_the_unit_runs_one_save_that_keeps_a_week_and_expects_the_next_in_a_day(backup_env, flags, tmp_path):
+    (program := tmp_path / "coord").write_text('printf "[%s]" "$@"; exit 4')
     command = command_of_unit("/keys", f"sh {program}", BACKUP_URL="s3://a/b c/", **backup_env)
-    ended = subprocess.run(
-        command, cwd=tmp_path, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, check=False
-    )
-    return ended.returncode, ended.stdout.splitlines()
-
-
-SAVE = "[snapshot][save][s3://a/b c/][--keep=7][--profile=/keys/profile]"
-
-
-@pytest.mark.parametrize(("interval", "flag"), [("", ""), ("24h", "[--expect-every=24h]")])
-def test_the_unit_passes_the_flag_only_if_its_variable_is_set(interval, flag, tmp_path):
-    assert run_unit(tmp_path, 0, BACKUP_EXPECT_EVERY=interval) == (0, [SAVE + flag, "saved"])
-
-
-@pytest.mark.parametrize(("failures", "status", "lines"), [(1, 0, 3), (2, 0, 5), (3, 1, 5)])
-def test_the_unit_repeats_a_failed_save_twice(failures, status, lines, tmp_path):
-    tries = [SAVE, "pause 10", SAVE, "pause 20", SAVE][:lines]
-    assert run_unit(tmp_path, failures) == (status, tries if status else [*tries, "saved"])
-
-
-@pytest.mark.parametrize("failures", [0, 1])
-def test_the_unit_fails_at_once_if_only_the_pruning_fails(failures, tmp_path):
-    status, lines = run_unit(tmp_path, failures, then="echo saved; echo denied >&2; exit 4")
-    assert (status, lines) == (4, [SAVE, "pause 10"] * failures + [SAVE, "denied", "saved"])
+    ended = subprocess.run(command, capture_output=True, text=True, check=False)
+    assert (ended.returncode, ended.stdout) == (4, f"[snapshot][save][s3://a/b c/]{flags}")
 
 
 @pytest.mark.parametrize(

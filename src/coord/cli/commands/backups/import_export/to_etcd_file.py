@@ -45,7 +45,7 @@ def _new_object(text: str) -> Iterator[BinaryIO]:
         yield file
         size = file.seek(0, os.SEEK_END)
         file.seek(0)
-        with storage.writing(url) as write:
+        with storage.writing(url, size) as write:
             while data := file.read(MIB):
                 write(data)
                 show_progress(f"{human_bytes(file.tell())} of {human_bytes(size)} sent")

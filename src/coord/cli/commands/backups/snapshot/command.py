@@ -159,7 +159,8 @@ snapshot = Group(
 
             A URL such as s3://bucket/coord/ names object storage. Credentials, region and endpoint come from the
             cloud's usual variables. If the URL ends in a slash, the backup is named after the cluster and the time, and
-            commands that read such a URL use the newest backup in that folder.
+            commands that read such a URL use the newest backup in that folder. After a transient error of the bucket or
+            the cluster, a save to a URL is tried again in 10 s, and once more 20 s later.
             """,
             examples="""
             coord snapshot save backup.snapshot

@@ -6,7 +6,7 @@ import fcntl
 import os
 import stat
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Generator, Iterator
 from contextlib import contextmanager, suppress
 from itertools import count
 from pathlib import Path
@@ -17,12 +17,13 @@ from attrs import evolve
 from coord.cli.global_flags import Settings
 from coord.cli.output.rows import human_bytes
 from coord.cli.stdio import show_message, show_progress
+from coord.client.core.retry import is_outage
 from coord.client.sync.client import BlockingClient
-from coord.errors import CoordError, DeadlineExceeded, ResourceExhausted, Unavailable
+from coord.errors import CoordError, DeadlineExceeded, FailedPrecondition, ResourceExhausted, Unavailable
 from coord.limits import KIB, MIB
 from coord.store.snapshot.contents import Contents, inspect
 from coord.store.snapshot.file import Read
-from coord.tools.errors import CommandError
+from coord.tools.errors import CommandError, NotYetError
 from coord.tools.wait import Wait
 
 CHUNK_TIMEOUT_S: Final = 30.0
@@ -39,7 +40,7 @@ OnBegin = Callable[[BlockingClient], None]
 
 def fetch(
     settings: Settings, *, serializable: bool, on_begin: OnBegin | None = None, busy_wait_s: float = 0
-) -> Iterator[bytes]:
+) -> Generator[bytes, None, None]:
     """Yield the chunks of a new backup, all from the first endpoint that is able to start one.
 
     `on_begin` is called with the client of that endpoint once the backup has started. A node sends at most two backups
@@ -72,7 +73,16 @@ def fetch(
     hint = next((one.hint for one in failures), "")
     if not serializable and any(isinstance(one.__cause__, Unavailable | DeadlineExceeded) for one in failures):
         hint = "if the cluster has no leader, add --consistency=s to save one node's local data"
-    raise CommandError("; ".join(dict.fromkeys(one.text for one in failures)), hint=hint)
+    kind = NotYetError if any(map(is_transient, failures)) else CommandError
+    raise kind("; ".join(dict.fromkeys(one.text for one in failures)), hint=hint)
+
+
+def is_transient(error: CommandError) -> bool:
+    """Return True if a new backup may succeed after this one has failed with `error`."""
+    cause = error.__cause__
+    # A node answers `FailedPrecondition` if it has dropped the backup, as after its restart.
+    is_of_node = isinstance(cause, FailedPrecondition | ResourceExhausted)
+    return isinstance(error, NotYetError) or is_of_node or (cause is not None and is_outage(cause))
 
 
 def _fetch(settings: Settings, serializable: bool, on_begin: OnBegin | None) -> Iterator[bytes]:

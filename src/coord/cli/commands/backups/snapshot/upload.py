@@ -2,20 +2,31 @@
 
 from __future__ import annotations
 
+import time
+from contextlib import closing
 from datetime import UTC, datetime
 from itertools import chain
-from typing import Final
+from typing import TYPE_CHECKING, Final
+
+from attrs import define
 
 from coord.cli.commands.backups.snapshot.bucket import storage_of
-from coord.cli.commands.backups.snapshot.download import fetch, write_checked
+from coord.cli.commands.backups.snapshot.download import fetch, is_transient, write_checked
 from coord.cli.global_flags import Settings
-from coord.cli.stdio import show_message
+from coord.cli.stdio import show_message, show_progress
 from coord.client.sync.client import BlockingClient
+from coord.limits import OVERLAY_BYTES_MAX
 from coord.store.snapshot.contents import Contents
+from coord.tools.bucket.failures import UnconfirmedError
 from coord.tools.bucket.names import backups_among, name_for, surplus
 from coord.tools.bucket.url import BucketUrl
 from coord.tools.errors import CommandError
 
+if TYPE_CHECKING:
+    from coord.tools.bucket.storage import Storage
+
+RETRY_PAUSES_S: Final = (10.0, 20.0)
+"""The pauses between the tries of a save. Together they outlast the restart of a node."""
 _BUSY_WAIT_S: Final = 3600.0
 """How long to wait for a node that is busy sending other backups. It is long because the backup timers of all hosts may
 ask the same node at once, and a node throttles backups while clients are writing."""
@@ -24,25 +35,57 @@ ask the same node at once, and a node throttles backups while clients are writin
 def to_bucket(url: BucketUrl, settings: Settings, *, serializable: bool) -> tuple[BucketUrl, Contents]:
     """Stream a new backup to a bucket, and return its URL and a summary of its contents.
 
-    The backup is verified before the object becomes visible under its name.
+    The backup is verified before the object becomes visible under its name. After a transient error of the bucket or
+    the cluster, the save starts again with a new backup, because the old one was not kept anywhere.
     """
     storage = storage_of(url, settings.command_timeout_s)
-    storage.check_bucket(url)
-    target = url
+    for pause_s in RETRY_PAUSES_S:
+        upload = _Upload(storage, url)
+        try:
+            return upload.run(settings, serializable)
+        except CommandError as error:
+            if not is_transient(error):
+                raise
+            show_progress("")
+            show_message(f"Warning: trying again in {pause_s:g} s: {error.text}")
+            time.sleep(pause_s)
+            # The storage may have stored the backup, and failed only to say so.
+            if isinstance(error, UnconfirmedError) and upload.contents is not None and error.has_arrived():
+                return upload.target, upload.contents
+    return _Upload(storage, url).run(settings, serializable)
 
-    def choose_name(client: BlockingClient) -> None:
-        # A backup's name in the bucket contains the cluster id and the revision, and is needed before the upload
-        # starts. The backup's data has these two values only near its end, so take them from the status of the node
-        # that sends it.
-        nonlocal target
-        header = client.status().header
-        target = url.beside(name_for(header.cluster_id, header.revision, datetime.now(UTC)))
 
-    on_begin = choose_name if url.is_folder else None
-    chunks = fetch(settings, serializable=serializable, on_begin=on_begin, busy_wait_s=_BUSY_WAIT_S)
-    first = next(chunks)
-    with storage.writing(target, is_name_new=url.is_folder) as write:
-        return target, write_checked(chain([first], chunks), write)
+@define
+class _Upload:
+    """One try to save a backup at `target`. If that is a folder, it becomes the backup's URL once the backup begins."""
+
+    _storage: Storage
+    target: BucketUrl
+    contents: Contents | None = None
+    """The summary of the backup, once all of it has been verified and sent."""
+
+    def run(self, settings: Settings, serializable: bool) -> tuple[BucketUrl, Contents]:
+        """Save the backup, and return its URL and its summary."""
+        url = self.target
+        self._storage.check_bucket(url)
+        size_bytes_max = 0
+
+        def plan(client: BlockingClient) -> None:
+            # The upload needs its name, which contains the cluster id and the revision, and the size of its parts
+            # before it starts. The backup's data gives these values only near its end, so take them from the status of
+            # the node that sends it. A backup is smaller than the store's pages in use and the writes not yet in them.
+            nonlocal size_bytes_max
+            status = client.status()
+            size_bytes_max = status.db_size_in_use + OVERLAY_BYTES_MAX
+            if url.is_folder:
+                self.target = url.beside(name_for(status.header.cluster_id, status.header.revision, datetime.now(UTC)))
+
+        # Close the connection when a try fails, so that the node has room for the next backup.
+        with closing(fetch(settings, serializable=serializable, on_begin=plan, busy_wait_s=_BUSY_WAIT_S)) as chunks:
+            first = next(chunks)
+            with self._storage.writing(self.target, size_bytes_max, is_name_new=url.is_folder) as write:
+                self.contents = write_checked(chain([first], chunks), write)
+        return self.target, self.contents
 
 
 def remove_old(saved: BucketUrl, keep: int) -> None:
