@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Hashable, Sequence
 from typing import Any, Final, NamedTuple, Protocol, cast
 
 FENCES_MAX: Final = 64
@@ -62,8 +62,8 @@ Fences = Fence | str | Sequence[Fence | str]
 class AllFences(NamedTuple):
     """All fences of one write.
 
-    The first (`key` and `fence`) is sent in the write's `guard` field. The `others` are checked by a transaction around
-    the write.
+    The first (`key` and `fence`) is sent in the write's `guard` field, unless `ops_max` is set. The rest are checked by
+    a transaction around the write.
     """
 
     key: bytes
@@ -71,6 +71,16 @@ class AllFences(NamedTuple):
     others: Sequence[KeyFence]
     checks: Sequence[Callable[[], None]]
     counters: Sequence[WriteCounter] = ()
+    ops_max: int = 0
+    """If set, the first fence is a compare too, because a guard would let the write exceed a quota. The number is the
+    cluster's limit of operations. A transaction that this compare would take over the limit keeps the guard."""
+    default: Hashable = None
+    """For a fence that the program did not give: what identifies the blocks that it comes from."""
+
+    @property
+    def compared(self) -> Sequence[KeyFence]:
+        """The fences that a transaction around the write must check."""
+        return [KeyFence(self.key, self.fence), *self.others] if self.ops_max else self.others
 
     def check(self) -> None:
         """Raise an error if any of the locks or leaderships is lost, or may be."""
@@ -130,4 +140,6 @@ def guard_of(fence: Fence | None) -> Guard | None:
     # S24: there is no await between this check and the sending. If the lock is lost after that, the cluster refuses the
     # write.
     fence.check()
+    if type(fence) is AllFences and fence.ops_max:
+        return None
     return [fence.key, fence.fence]

@@ -1,4 +1,6 @@
-"""Wraps a write that has several fences in a transaction, because a write's `guard` holds only one (S27). Pure.
+"""Wraps a write in a transaction that compares its fences (S27). Pure.
+
+A write's `guard` holds only one fence, and lets the write exceed a quota, which a default fence must not do.
 
 Members of every release can apply this transaction:
 
@@ -17,6 +19,7 @@ from typing import Any, Final
 
 from coord.client.fence import KeyFence
 from coord.errors import FenceLost
+from coord.limits import TXN_DEPTH_MAX
 from coord.protocol.ops import Op
 from coord.types import CompareResult, CompareTarget
 
@@ -32,6 +35,14 @@ def arguments(fences: Sequence[KeyFence], code: int, write: Sequence[Any]) -> li
     if when:
         failure.append([_TXN, [are_held, orelse, []]])
     return [[*are_held, *when], then, failure]
+
+
+def fits(txn: Sequence[Any], ops_left: int, levels_left: int = TXN_DEPTH_MAX) -> bool:
+    """Return whether a transaction is within the limits of operations and of nesting, as a node counts them."""
+    ops_left -= max(map(len, txn))
+    if ops_left < 0 or not levels_left:
+        return False
+    return all(fits(inner, ops_left, levels_left - 1) for branch in txn[1:] for code, inner in branch if code == _TXN)
 
 
 def result(fences: Sequence[KeyFence], code: int, wire: Any) -> Any:

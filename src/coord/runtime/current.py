@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import copyreg
+import gc
 import sys
 import weakref
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
-from contextvars import ContextVar
+from contextvars import Context, ContextVar
 from typing import Any, Final
 
 from coord.runtime.loop import Loop
@@ -63,6 +64,23 @@ def running_task() -> weakref.ref[Any] | None:
         if (asyncio := sys.modules.get("asyncio")) is not None and (task := asyncio.current_task()) is not None:
             return weak_task(task)
     return None
+
+
+def waiting_contexts() -> list[Context]:
+    """Return the contexts in which the running Trio or asyncio loop will run code: those of its tasks and callbacks."""
+    if (trio := sys.modules.get("trio")) is not None and trio.lowlevel.in_trio_run():
+        tasks = [trio.lowlevel.current_root_task()]
+        for task in tasks:
+            tasks.extend(child for nursery in task.child_nurseries for child in nursery.child_tasks)
+        return [task.context for task in tasks]
+    asyncio = sys.modules["asyncio"]
+    loop = asyncio.get_running_loop()
+    # asyncio has no public list of its timers and of the callbacks for sockets, and other loops show none at all.
+    handles = list(getattr(loop, "_scheduled", ()))
+    if (selector := getattr(loop, "_selector", None)) is not None:
+        handles += gc.get_referents(*(key.data for key in selector.get_map().values()))
+    # Tasks and handles have `get_context` only from Python 3.12 on.
+    return [one for one in gc.get_referents(*asyncio.all_tasks(loop), *handles) if type(one) is Context]
 
 
 def from_any_thread(call: Callable[[], object]) -> Callable[[], None]:

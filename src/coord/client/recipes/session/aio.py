@@ -44,8 +44,8 @@ class Session(SessionLocks[LockContext[Lock]], LeaseHolder):
     """A lease that is kept alive, with the locks that depend on it; made by `Client.session`.
 
         async with client.session(ttl=10) as session:
-            async with session.lock("jobs/nightly", wait=30) as lock:
-                await client.put("jobs/last", b"...", fence=lock)
+            async with session.lock("jobs/nightly", wait=30):
+                await client.put("jobs/last", b"...")
 
     Any number of tasks may share a session. The client renews the lease three times per TTL, also through failover and
     reconnects. The end of the block revokes the lease, which deletes all keys attached to it.

@@ -54,8 +54,8 @@ class BlockingSession(SessionLocks[AcquirableLock[BlockingLock]], BlockingLeaseH
     """A lease that is kept alive, with the locks that depend on it; made by `BlockingClient.session`.
 
         with client.session(ttl=10) as session:
-            with session.lock("jobs/nightly", wait=30) as lock:
-                client.put("jobs/last", b"...", fence=lock)
+            with session.lock("jobs/nightly", wait=30):
+                client.put("jobs/last", b"...")
 
     Any number of threads may share a session. The client renews the lease three times per TTL, also through failover
     and reconnects. The end of the block revokes the lease, which deletes all keys attached to it.

@@ -18,9 +18,9 @@ from coord.runtime.current import weak_task
 class Lock(Ownership, HeldLock):
     """A lock that is held; made by `lock`, `read_lock`, `write_lock` or `semaphore` of a client or a session.
 
-    Pass it to writes as `fence=lock`. A holder that was paused for longer than its TTL does not know yet that the lock
-    is lost, but the cluster rejects its writes. Other resources can compare the number `fence` with the highest that
-    they have seen.
+    It fences the client's writes in its block. Pass it to other writes as `fence=lock`. A holder that was paused for
+    longer than its TTL does not know yet that the lock is lost, but the cluster rejects its writes. Other resources can
+    compare the number `fence` with the highest that they have seen.
     """
 
 
@@ -44,6 +44,7 @@ class LockContext(Reusable[OwnershipT], AbstractAsyncContextManager[OwnershipT])
         acquisition = self._begin(self._terms, Asker(task))
         owned = await acquisition.acquire()
         self._blocks[Block(task, frame, owned, acquisition.release)] = None
+        owned._enter_block(self._driver)
         return owned
 
     async def __aexit__(

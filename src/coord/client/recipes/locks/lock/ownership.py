@@ -82,7 +82,8 @@ class Ownership(Held):
     async def _resign(self, why: str) -> None:
         """Cancel the lock's block in such a way that it raises no error, and wait until the block has exited."""
         self._left = self._loop.event()
-        self._mark_resigned(why)
+        self._is_resigned = True
+        self._ask_to_stop(why)
         await self._left.wait()
 
     async def _remove_keys(self, why: str) -> bool:

@@ -72,7 +72,7 @@ async def _start_and_stop(driver: Driver, worker: Worker, work: Callable[[Partit
             while True:
                 to_stop, to_start = await run(driver, worker.next_changes())
                 for one in to_stop:
-                    owned.pop(one).end(MOVED)
+                    owned.pop(one)._ask_to_stop(MOVED)
                 for one in to_start:
                     owned[one] = Partition(one, driver.loop.scope())
                     nursery.start_soon(own, owned[one])
@@ -81,7 +81,7 @@ async def _start_and_stop(driver: Driver, worker: Worker, work: Callable[[Partit
             nursery.cancel_scope.cancel()
         finally:
             for partition in owned.values():
-                partition.end(LEFT)
+                partition._ask_to_stop(LEFT)
     raise errors[0]
 
 
@@ -91,7 +91,8 @@ async def _work_until_lost(
     async def work_until_end() -> None:
         try:
             partition.check()
-            await work(partition)
+            with partition._as_block(driver):
+                await work(partition)
         except Exception as error:
             if not partition._is_loss(error):
                 raise

@@ -14,6 +14,7 @@ from coord.client.recipes.workers.partitions import aio
 from coord.client.recipes.workers.partitions.aio import Partition
 from coord.client.recipes.workers.partitions.steps import HeldName, Worker
 from coord.client.recipes.workers.work.kinds import require_done
+from coord.client.sync.driver import BlockingDriver
 from coord.errors import ClientClosed, LockLost
 
 
@@ -34,7 +35,7 @@ def work_on_share(session: BlockingLeaseHolder, worker: Worker, work: Callable[[
     running: set[Future[None]] = set()
 
     async def own(partition: Partition) -> None:
-        outcome = start_thread(partial(_perform, work, partition), f"coord partition {partition.name}")
+        outcome = start_thread(partial(_perform, session.driver, work, partition), f"coord partition {partition.name}")
         running.add(outcome)
         outcome.add_done_callback(running.discard)
         # Keep waiting even if cancelled. The partition must not go to another worker until its thread has ended.
@@ -58,9 +59,11 @@ class _Ended(Exception):
     """
 
 
-def _perform(work: Callable[[BlockingPartition], object], partition: Partition) -> None:
+def _perform(driver: BlockingDriver, work: Callable[[BlockingPartition], object], partition: Partition) -> None:
     try:
-        require_done(work(BlockingPartition(partition)))
+        owned = BlockingPartition(partition)
+        with owned._as_block(driver):
+            require_done(work(owned))
     except BaseException as error:
         if isinstance(error, Exception) and not isinstance(error, StopIteration):
             raise

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from contextlib import AbstractAsyncContextManager
 from random import Random
+from typing import Literal
 
+from coord.client.default_fence import Fencing
 from coord.client.driver import Driver
+from coord.client.fence import Fence
 from coord.client.layout.queue_counts import QueueCounts
 from coord.client.layout.queue_keys import checked_delay
 from coord.client.program.arguments import checked
@@ -53,12 +56,20 @@ class Queue:
         self._state = state_of(driver, driver.now, random, driver.core.credentials.user)
         self._get_lock = self._driver.loop.lock()
 
-    async def put(self, value: bytes, *, delay: float = 0) -> None:
+    async def put(
+        self,
+        value: bytes,
+        *,
+        delay: float = 0,
+        fence: Fence | str | Sequence[Fence | str] | Literal[False] | None = None,
+    ) -> None:
         """Add an item at the end of the queue, or with `delay`, one that becomes available after that many seconds.
 
-        If this raises `OutcomeUnknown`, the item may or may not have been added.
+        `fence` is as for the client's `put`. If this raises `OutcomeUnknown`, the item may or may not have been added.
         """
-        await run(self._driver, steps.put(self._state, self._prefix, value_bytes(value), checked_delay(delay)))
+        # Producers get no allowance beyond a quota. It is there for the workers that empty the queue.
+        fencing = Fencing(self._driver, fence, as_compare=True)
+        await run(self._driver, steps.put(self._state, self._prefix, value_bytes(value), checked_delay(delay), fencing))
 
     @checked
     def claim(

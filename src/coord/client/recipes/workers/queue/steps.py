@@ -7,13 +7,14 @@ from typing import Final
 
 from coord.client import op, requests, txn
 from coord.client.core.retry import is_outage
+from coord.client.default_fence import Fencing
 from coord.client.layout.queue_keys import ERROR_BYTES_MAX, Record, delete_with_record, is_unused, put_with_record
 from coord.client.recipes.outages import PAUSE_S, read_with_retry
 from coord.client.recipes.workers.queue.head import read_head
 from coord.client.recipes.workers.queue.state import Ask, QueueState
 from coord.client.steps import Pause, Steps, ask_once, call
 from coord.client.txn import Operation, mod_revision
-from coord.errors import ConnectionFailed, DeadlineExceeded, OutcomeUnknown, ResourceExhausted, Unavailable
+from coord.errors import ConnectionFailed, DeadlineExceeded, FenceLost, OutcomeUnknown, ResourceExhausted, Unavailable
 from coord.types import KeyValue
 
 _READ_LIMIT: Final = 8
@@ -21,7 +22,7 @@ _READ_LIMIT: Final = 8
 _PADDED_FROM_BYTES: Final = 2048
 
 
-def put(state: QueueState, prefix: bytes, value: bytes, delay_s: float) -> Steps[None]:
+def put(state: QueueState, prefix: bytes, value: bytes, delay_s: float, fencing: Fencing) -> Steps[None]:
     """Put an item under an unused id."""
     yield from state.declare(prefix, ask_once)
     ids = state.new_ids()
@@ -32,8 +33,15 @@ def put(state: QueueState, prefix: bytes, value: bytes, delay_s: float) -> Steps
     for item_id in ids:
         writes = put_with_record(prefix, item_id, value, record) if record else [op.put(prefix + item_id, value)]
         request = requests.txn(is_unused(prefix, item_id), writes, _padding(prefix + item_id, value))
-        if (yield from ask_once(request)).succeeded:
-            return
+        try:
+            if (yield from ask_once(requests.fenced(request, fencing.fences))).succeeded:
+                return
+        except FenceLost as error:
+            if not fencing.is_outlived(error):
+                raise
+            fencing.retry()
+        else:
+            fencing.renew()
 
 
 def _padding(key: bytes, value: bytes) -> list[Operation]:

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from contextlib import AbstractContextManager, suppress
 from functools import partial
+from typing import Literal
 
 from coord.client.clock import ends_at
+from coord.client.default_fence import Fencing
+from coord.client.fence import Fence
 from coord.client.layout.queue_counts import QueueCounts
 from coord.client.layout.queue_keys import checked_delay
 from coord.client.program.arguments import checked
@@ -61,12 +64,20 @@ class BlockingQueue:
         """Replace the lock that serializes `get`, because the thread that held it may not exist in the child (S21)."""
         self._get_lock = threads.rlock()
 
-    def put(self, value: bytes, *, delay: float = 0) -> None:
+    def put(
+        self,
+        value: bytes,
+        *,
+        delay: float = 0,
+        fence: Fence | str | Sequence[Fence | str] | Literal[False] | None = None,
+    ) -> None:
         """Add an item at the end of the queue, or with `delay`, one that becomes available after that many seconds.
 
-        If this raises `OutcomeUnknown`, the item may or may not have been added.
+        `fence` is as for the client's `put`. If this raises `OutcomeUnknown`, the item may or may not have been added.
         """
-        run_steps(self._driver, steps.put(self._state, self._prefix, value_bytes(value), checked_delay(delay)))
+        # Producers get no allowance beyond a quota. It is there for the workers that empty the queue.
+        fencing = Fencing(self._driver, fence, as_compare=True)
+        run_steps(self._driver, steps.put(self._state, self._prefix, value_bytes(value), checked_delay(delay), fencing))
 
     @checked
     def claim(

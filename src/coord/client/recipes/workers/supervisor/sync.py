@@ -57,8 +57,9 @@ class BlockingSupervisor:
     It opens a new session after a loss, and outlasts any outage. An error of the work is logged to `coord.client`, and
     ends nothing else.
 
-    Work runs in threads, which cannot be cancelled. If it is lost or handed over, its `lost` is set, and writes with
-    its fence fail. A thread that outlasts the grace period does not keep the program from ending.
+    Work runs in threads, which cannot be cancelled. If it is lost or handed over, its `lost` is set. Its writes fail
+    once it is lost, or the handover is done. A thread that outlasts the grace period does not keep the program from
+    ending.
     """
 
     def __init__(self, session: BlockingLeaseHolder, grace: float) -> None:
@@ -177,14 +178,14 @@ class BlockingSupervisor:
         async def handle(held: Held) -> None:
             loop = self._slots.loop
             twin = twin_of(held)
-            outcome = self._pool.submit(partial(_perform, work, twin))
+            outcome = self._pool.submit(partial(_perform, self._driver, work, twin))
             ended = loop.event()
             outcome.add_done_callback(lambda _: self._driver.post(ended.set))
             self._slots.timer.when_stuck(held, ended.set)
             try:
                 await ended.wait()
             except BaseException:
-                twin.end(held._why_lost or "its supervisor is shutting down")
+                twin._ask_to_stop(held._why_lost or "its supervisor is shutting down")
                 # Keep waiting for the thread, at most until the grace period ends. While it runs, its partition must
                 # not move to another worker, and its slot must not take another item.
                 with self._slots.until_grace_ends(loop.scope(shield=True)):
@@ -218,10 +219,10 @@ class BlockingSupervisor:
             self._slots.fail(ThreadsStuck(text))
 
 
-def _perform(work: Callable[[Any], object], held: Held) -> None:
+def _perform(driver: BlockingDriver, work: Callable[[Any], object], held: Held) -> None:
     # Log failures here, in the work's thread. A logging handler may be slow, and on the client's thread it would delay
     # the renewal of leases.
-    with logging_failure(held):
+    with logging_failure(held), held._as_block(driver):
         result = work(held)
     if is_undone(result):
         raise NotRun

@@ -57,6 +57,7 @@ class WorkContext(LockContext[OwnershipT]):
         block = self._block_of(weak_task(self._driver.loop.task()), None)
         owned = None if block is None else block.held
         if owned is not None and not owned.is_lost:
+            owned._leave_block(error)  # recording the outcome deletes the key of an item
             work = cast("Work", owned._contender)
             try:
                 work.note_outcome(error)

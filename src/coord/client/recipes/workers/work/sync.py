@@ -57,6 +57,7 @@ class BlockingWorkContext(AcquirableLock[BlockingOwnershipT]):
         owned = None if block is None else block.held
         if owned is None or owned.is_lost:
             return
+        owned._leave_block(error)  # recording the outcome deletes the key of an item
         work = cast("Work", owned._contender)
         work.note_outcome(error)
         if error is None:
