@@ -181,7 +181,10 @@ class LockCaller:
                 await draw.choice((self._enter_again, self._ask_for_own_name))(use, lock)
             if use.kind in ("lock", "write", "lead"):
                 name = draw.choice(use.names)
-                await self._client.put("effect/" + name, b"%d" % tokens_of(lock)[name], fence=lock)
+                token = tokens_of(lock)[name]
+                # Half of the blocks rely on the default fence, which `acquire` does not give.
+                fence = lock if use.is_acquire or token % 2 else None
+                await self._client.put("effect/" + name, b"%d" % token, fence=fence)
             if use.is_acquire and draw.random() < 0.3:
                 use.is_broken = True
                 await self._client.delete(lock._contender.key, fence=lock)

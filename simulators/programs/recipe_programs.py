@@ -167,15 +167,17 @@ class ProgramRun:
         owned.check()
 
     async def _do(self, client: Client, owned: Any, name: str) -> None:
-        """Do what only an owner may do, by a put or by either branch of a transaction."""
+        """Do what only an owner may do, by a put or by either branch of a transaction. Half pass no fence."""
         key = EFFECT + name
         value = b"%d" % owned.fence
+        fence = owned if owned.fence % 2 else None
         if self.randomness.random() < 0.5:
-            await client.put(key, value, fence=owned)
+            await client.put(key, value, fence=fence)
         else:
             is_first = coord.version(key) == 0
-            await client.txn(when=[is_first], then=[op.put(key, value)], orelse=[op.put(key, value)], fence=owned)
+            await client.txn(when=[is_first], then=[op.put(key, value)], orelse=[op.put(key, value)], fence=fence)
         self.observer.happened["effects"] += 1
+        self.observer.happened["effects without fence="] += fence is None
         await trio.sleep(self.randomness.choice((0.0, 0.02, 0.3)))
 
     def _assert_left(self, session: Session, key: bytes) -> None:

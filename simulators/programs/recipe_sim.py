@@ -73,6 +73,7 @@ MUST_HAPPEN: Final = (
     "ownerships lost",
     "sessions lost",
     "effects",
+    "effects without fence=",
     "items taken",
     "owners observed",
     "met",
