@@ -54,8 +54,8 @@ MUTANTS: Final = (
         "free a partition before its work has ended",
         "still works on it",
         "workers.partitions.aio",
-        "owned.pop(one).end(MOVED)",
-        "owned[one].end(MOVED); await run(driver, worker.give_up(owned.pop(one)))",
+        "owned.pop(one)._ask_to_stop(MOVED)",
+        "owned[one]._ask_to_stop(MOVED); await run(driver, worker.give_up(owned.pop(one)))",
     ),
     _mutant(
         "keep more partitions than the share",

@@ -27,7 +27,7 @@ def elected(
         @coord.elected("reports/cleaner")
         async def clean(client: coord.Client, leadership: coord.Leadership) -> None:
             while True:
-                await client.delete("reports/old/", prefix=True, fence=leadership)
+                await client.delete("reports/old/", prefix=True)
                 await trio.sleep(60)
 
         await clean(client)     # in every process

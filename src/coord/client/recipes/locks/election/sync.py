@@ -11,7 +11,8 @@ from coord.types import Revision
 class BlockingLeadership(BlockingOwnership):
     """A won election; made by `BlockingSession.lead`.
 
-    Pass it to writes as `fence=leadership`, like a lock. Others see its value through `BlockingClient.observe`.
+    It fences the writes in its block, like a lock. Pass it to other writes as `fence=leadership`.
+    Others see its value through `BlockingClient.observe`.
     """
 
     @property

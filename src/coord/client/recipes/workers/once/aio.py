@@ -10,7 +10,10 @@ from coord.client.recipes.workers.work.aio import HeldWork
 
 
 class Run(HeldRun, HeldWork):
-    """A run of a job; `Session.once` gives it to the work. Pass it to writes as `fence=run`, like a lock."""
+    """A run of a job; `Session.once` gives it to the work.
+
+    It fences the writes of the work, unless the job is at-most-once. Pass it to other writes as `fence=run`.
+    """
 
 
 async def withdraw_if_cancelled(run: Run) -> None:

@@ -9,7 +9,10 @@ from coord.client.recipes.workers.once.completion import HeldRun
 
 
 class BlockingRun(HeldRun, BlockingLock):
-    """A run of a job; `BlockingSession.once` gives it to the work. Pass it to writes as `fence=run`, like a lock."""
+    """A run of a job; `BlockingSession.once` gives it to the work.
+
+    It fences the writes of the work, unless the job is at-most-once. Pass it to other writes as `fence=run`.
+    """
 
     @property
     def lost(self) -> threading.Event:

@@ -21,7 +21,7 @@ from coord.runtime.loop import Scope
 class Partition(HeldName):
     """A partition that this worker owns; `Session.partitions` passes it to the work function.
 
-    Pass it to writes as `fence=partition`, like a lock.
+    It fences the writes of that function, like a lock. Pass it to other writes as `fence=partition`.
     """
 
     def __init__(self, contender: Contender, scope: Scope) -> None:

@@ -21,7 +21,7 @@ from coord.errors import ClientClosed, LockLost
 class BlockingPartition(BlockingHeld, HeldName):
     """A partition that this worker owns; `BlockingSession.partitions` passes it to the work function.
 
-    Pass it to writes as `fence=partition`, like a lock.
+    It fences the writes of that function, like a lock. Pass it to other writes as `fence=partition`.
     """
 
 

@@ -24,7 +24,10 @@ from coord.client.txn import Key, key_bytes, value_bytes
 
 
 class Item(HeldItem, HeldWork):
-    """An item that this worker holds; made by `Queue.claim`. Pass it to writes as `fence=item`, like a lock."""
+    """An item that this worker holds; made by `Queue.claim`.
+
+    It fences the writes in its block, like a lock. Pass it to other writes as `fence=item`.
+    """
 
     async def hand_back(self, *, delay: float = 0) -> None:
         """Give the item back without using an attempt. It is free again after `delay` seconds.

@@ -28,7 +28,10 @@ from coord.runtime import forks
 
 
 class BlockingItem(HeldItem, BlockingLock):
-    """An item that this worker holds; made by `BlockingQueue.claim`. Pass it to writes as `fence=item`, like a lock."""
+    """An item that this worker holds; made by `BlockingQueue.claim`.
+
+    It fences the writes in its block, like a lock. Pass it to other writes as `fence=item`.
+    """
 
     def hand_back(self, *, delay: float = 0) -> None:
         """Give the item back without using an attempt. It is free again after `delay` seconds.
