@@ -294,7 +294,8 @@ def wait_then_ask(driver: BlockingDriver, steps_for: Callable[..., Steps[Outcome
     """
     with suppress(StepsTimeout):
         return run_steps(driver, steps_for(tries_once=False), until)
-    return driver.run(_try_once, steps_for(tries_once=True))
+    steps = steps_for(tries_once=True)
+    return driver.run(lambda on_loop: _try_once(on_loop, steps))
 
 
 async def _try_once(driver: Driver, steps: Steps[Outcome]) -> Outcome:
