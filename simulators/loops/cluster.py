@@ -22,9 +22,11 @@ from coord.mvcc.machine import StateMachine
 from coord.mvcc.slicing import run
 from coord.protocol import server_protocol as protocol
 from coord.protocol.entries import Frame, Member, WritesHeader, encode_entry, encode_writes
+from coord.protocol.locks import LockState, LockWait
 from coord.protocol.ops import EntryKind, Method, Notification, Op, Resolved, ServerMessage
 from coord.protocol.ranges import parse_range
 from coord.protocol.write_batches import encode_body, writes_of
+from simulators.model.lock_line import lock_state
 from simulators.stores.memory_backend import MemoryBackend
 
 CLUSTER: Final = 99
@@ -96,7 +98,7 @@ class Cluster:
 
     def read(self, method: int, arguments: list[Any]) -> Any:
         """Answer a request that writes nothing."""
-        if method == Method.RANGE:
+        if method in (Method.RANGE, Method.RANGE_PAGE):
             records, more, count = run(self.machine.range(parse_range(arguments)))
             return [[decode(record) for record in records], more, count]
         if method == Method.TXN:
@@ -105,12 +107,18 @@ class Cluster:
             lease = arguments[0]
             ttl_s = self.machine.lease_ttl(arguments[0])
             return [lease, ttl_s or -1, ttl_s, []]
+        if method in (Method.SESSION_LOST, Method.REVISION_SEEN):  # a node only logs these reports
+            return None
         if method == Method.MEMBER_LIST:  # after an answer with an old revision, a client checks for a rollback
             return [_MEMBER.to_wire()]
         assert method == Method.LEASE_KEEP_ALIVE, method
         kept = [(lease, self.machine.lease_ttl(lease)) for lease in arguments[0]]
         self.lease_ends.update({lease: self.now() + ttl_s for lease, ttl_s in kept if ttl_s > 0})
         return [[lease, ttl_s] for lease, ttl_s in kept]
+
+    def lock_state(self, wait: LockWait) -> LockState:
+        """Return a contender's place in its line."""
+        return lock_state(lambda start, end: self.read(Method.RANGE, [start, end])[0], wait)
 
     def expire(self, until: float) -> list[int]:
         """End the leases whose time is over at `until`, and return them."""
@@ -142,6 +150,8 @@ class Connection:
     member_id: int
     send: Callable[[bytes], None]
     watches: dict[int, list[Any]] = field(factory=dict)
+    _waits: dict[int, LockWait] = field(factory=dict)
+    """The contenders that are queued, by the id of their request."""
     _replies: list[list[Any]] = field(factory=list)
 
     def open(self) -> None:
@@ -176,6 +186,10 @@ class Connection:
             answers = cluster.write(message.client, message.low, message.body, writes_of(message.decoded))
             if mode is Mode.SERVING:
                 for one, (revision, is_done, payload) in zip(ids, answers, strict=True):
+                    if is_done and message.waits and one in message.waits:
+                        key, kind, permits, tries_once = message.waits[one]
+                        self._wait(one, LockWait(key, revision, kind, permits, tries_once))
+                        continue
                     result = [decode(payload)] if is_done else [None, decode(payload.removeprefix(NULL))]
                     self._replies.append([one, revision, *result])
                 return
@@ -185,6 +199,7 @@ class Connection:
         cluster = self.cluster
         revision = self.cluster.machine.revision
         if method == Method.CANCEL:
+            self._waits.pop(arguments[0], None)
             return
         if method == Method.WATCH_CANCEL:
             self.watches.pop(arguments[0], None)
@@ -198,6 +213,8 @@ class Connection:
             first = bisect_left(cluster.history, start, key=itemgetter(0))
             for past, events in cluster.history[first:]:
                 self._notify_watch(watch_id, past, events)
+        elif method == Method.LOCK_WAIT:
+            self._wait(number, LockWait(*arguments))
         elif method == Method.WATCH_PROGRESS:
             self._replies.append([number, revision, revision])
         else:
@@ -206,8 +223,20 @@ class Connection:
             except ApiError as error:
                 self._replies.append([number, revision, None, error.to_wire()])
 
+    def _wait(self, number: int, wait: LockWait) -> None:
+        state = self.cluster.lock_state(wait)
+        if state is LockState.QUEUED:
+            self._waits[number] = wait
+        self._replies.append([number, self.cluster.machine.revision, [int(state), wait.create_revision]])
+
     def notify(self, revision: int, events: list[Any]) -> None:
-        """Send the events of a revision to the watches that want them."""
+        """Answer the lock waits that a revision has ended, and send its events to the watches that want them."""
+        for number, wait in tuple(self._waits.items()):
+            if (state := self.cluster.lock_state(wait)) is not LockState.QUEUED:
+                del self._waits[number]
+                ended = LockState.DELETED if state is LockState.ABSENT else state
+                self._replies.append([number, self.cluster.machine.revision, [int(ended), wait.create_revision]])
+                self._flush()
         for watch_id in self.watches:
             self._notify_watch(watch_id, revision, events)
 
