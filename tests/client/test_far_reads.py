@@ -234,7 +234,8 @@ def large_segments(monkeypatch):
 
 LARGE_WRITES = {
     "put": lambda client: client.put("k", bytes(120_000)),
-    "beyond the window": lambda client: client.put_many({f"{number:04}": bytes(93) for number in range(1_200)}),
+    # The default fence would add its bytes to each of these puts.
+    "beyond the window": lambda client: client.put_many({f"{n:04}": bytes(93) for n in range(1_200)}, fence=False),
 }
 
 
