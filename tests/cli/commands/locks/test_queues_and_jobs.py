@@ -100,6 +100,7 @@ def test_a_revert_leaves_alone_a_job_that_only_the_old_index_names(root, say) ->
     before = root.revision
     run_job(root, "migrate")
     root.delete("migrate/once/~coord-job")
+    root.put("once/migrate", b"")
     kept = contents(root)
     assert '"migrate"  is left alone' in say(f"revert --to {before} --yes", "root")
     assert contents(root) == kept
@@ -161,6 +162,7 @@ def test_a_user_sees_its_own_queues_and_jobs_and_root_sees_all(root, shop, say) 
     run_job(shop, "shop/migrate")
     run_job(root, "bank/migrate")
     root.delete("bank/migrate/once/~coord-job")
+    root.put("once/bank/migrate", b"")
     make_overdue(shop, "shop/report")
     root.put_many(dict.fromkeys(LOOKALIKES, b""))
 
@@ -238,7 +240,7 @@ def test_a_user_with_one_prefix_is_refused_nothing(tmp_path) -> None:
                 run_job(client, f"{user}/report")
                 put(client, user)
         with coord.connect_sync(server.endpoint, user="root", password="secret", timeout=60) as client:
-            assert list(contents(client, "once/")) == [b"once/old/report", b"once/root/report"]
+            assert not contents(client, "once/")
             assert b"shop/~coord-queue" in contents(client, "shop/")
         server.stop()
         assert ".denied" not in server.log_path.read_text()

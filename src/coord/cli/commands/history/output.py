@@ -8,7 +8,8 @@ from __future__ import annotations
 import sys
 from base64 import b64encode
 from collections import Counter
-from os.path import commonprefix
+from itertools import takewhile
+from operator import eq
 from typing import Any, Final
 
 from coord.cli.global_flags import Settings
@@ -72,7 +73,8 @@ def value_text(value: bytes, other: bytes = b"") -> str:
     """Return a value in quotes. A long value is cut to an excerpt around its first difference from `other`."""
     if len(value) <= _SHOWN_BYTES:
         return quote(value)
-    begin = max(0, len(commonprefix([value, other])) - _CONTEXT_BYTES)  # noqa: RUF071
+    equal_bytes = sum(takewhile(bool, map(eq, value, other)))
+    begin = max(0, equal_bytes - _CONTEXT_BYTES)
     end = begin + _SHOWN_BYTES
     return f"{'…' if begin else ''}{quote(value[begin:end])}{'…' if end < len(value) else ''} ({len(value)} bytes)"
 
