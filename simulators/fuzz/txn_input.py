@@ -12,7 +12,7 @@ from coord.tools.errors import CommandError
 _PARTS = (
     ('value("k") = "a b"', 'mod(`k`) > "1"'),
     ("put k 'a b'", 'del "k" --prefix', "get k l"),
-    ('put "k" v --prev-kv', "del k l"),
+    ('put "k" v --prev-kv', "del k l --range"),
 )
 _SURPLUS = (' mod("k") < "1"', ' "', " x y", " -h", "\n\n\n\nput k surplus")
 

@@ -132,6 +132,7 @@ class InProcess(RowRunner):
     """Runs coord's rows in this process, which is faster. Commands that fork or do not end get their own process."""
 
     def _run(self, words: list[str], environ: dict[str, str], row: Row) -> tuple[int, bytes, bytes]:
+        words = [*words, *row.consent.split()]
         if row.until and words[0] == "elect":
             words = [*words, "--ttl=60"]  # as etcdctl has it, because later rows listen to a killed candidate
         if row.until or " -- " in row.line or words[:1] == ["lock"]:

@@ -36,6 +36,8 @@ class Row:
     env: tuple[tuple[str, str], ...] = ()
     differs: str = ""
     instead: Difference | None = None
+    consent: str = ""
+    """A flag that only coord needs before it does what etcdctl does unasked."""
 
 
 def rows(*items: str | Row) -> tuple[Row, ...]:
@@ -174,10 +176,10 @@ DELETE = rows(
     "del none -w json",
     "del d0",
     "del d1 --prev-kv",
-    "del d2 d4 --prev-kv -w json",
-    "del d4 d5 -w fields --prev-kv",
+    Row("del d2 d4 --prev-kv -w json", consent="--range"),
+    Row("del d4 d5 -w fields --prev-kv", consent="--range"),
     "del d --prefix",
-    "del '' --prefix --prev-kv",
+    Row("del '' --prefix --prev-kv", consent="--yes"),
     "del e e f",
     "del e --prefix --from-key",
     "del e f --prefix",

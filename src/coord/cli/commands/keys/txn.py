@@ -6,10 +6,11 @@ import os
 import re
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Final, TypeVar
 
 from coord.cli.command import Command
-from coord.cli.commands.keys.delete import DELETE_FLAGS, parse_delete
+from coord.cli.commands.keys.delete import DELETE_FLAGS, confirm_deletes, parse_delete
 from coord.cli.commands.keys.get import GET_FLAGS, parse_get
 from coord.cli.commands.keys.put import PUT_FLAGS, parse_put
 from coord.cli.flags import Flag, Parsed, parse, plain_int
@@ -144,8 +145,11 @@ def _compare_parts(text: str) -> tuple[bytes, str, bytes, str | None]:
     return key, relation, operand, None
 
 
-def parse_operation(line: str) -> Operation:
-    """Read one operation, such as `put key value --prev-kv`; raises `CommandError`."""
+def parse_operation(line: str, on_delete: Callable[[Parsed], None] = lambda _: None) -> Operation:
+    """Read one operation, such as `put key value --prev-kv`; raises `CommandError`.
+
+    If it is a `del`, its arguments and flags are also passed to `on_delete`.
+    """
     words = split_words(line)
     if len(words) < 2:
         raise _bad_input(f"invalid txn compare request: {line}", _OPERATION_HINT)
@@ -164,6 +168,7 @@ def parse_operation(line: str) -> Operation:
         if parsed.on("print-value-only"):
             report_ignored(["--print-value-only is ignored in a transaction"])
         return op.get(get.key, **get.options)
+    on_delete(parsed)
     return op.delete(**parse_delete(parsed))
 
 
@@ -203,15 +208,25 @@ def _check_end(source: Lines) -> None:
         )
 
 
-def read_transaction(prompt: Callable[[bytes], None]) -> tuple[list[Compare], list[Operation], list[Operation]]:
-    """Read the compares, the success operations and the failure operations from stdin. Raises `CommandError`."""
+def read_transaction(
+    prompt: Callable[[bytes], None], *, is_confirmed: bool = False
+) -> tuple[list[Compare], list[Operation], list[Operation]]:
+    """Read the compares, the success operations and the failure operations from stdin. Raises `CommandError`.
+
+    Unless `is_confirmed`, a `del` of every key needs confirmation, whichever part it is in.
+    """
     source = Lines()
+    deletes: list[Parsed] = []
+    read_operation = partial(parse_operation, on_delete=deletes.append)
     prompt(b"compares:\n")
     when = _read_part(source, parse_compare)
     prompt(b"success requests (get, put, del):\n")
-    then = _read_part(source, parse_operation)
+    then = _read_part(source, read_operation)
     prompt(b"failure requests (get, put, del):\n")
-    orelse = _read_part(source, parse_operation)
+    orelse = _read_part(source, read_operation)
+    # Ask only after the third part, or the next line of a pasted transaction would be taken for the answer.
+    if not is_confirmed:
+        confirm_deletes(deletes)
     _check_end(source)
     return when, then, orelse
 
@@ -220,7 +235,8 @@ def _txn(line: Parsed, settings: Settings) -> None:
     if line.words:
         raise bad_arguments("txn command does not accept argument", "the transaction is read from standard input")
     printer = settings.printer("txn")
-    when, then, orelse = read_transaction(show if line.on("interactive") else lambda _: None)
+    prompt = show if line.on("interactive") else lambda _: None
+    when, then, orelse = read_transaction(prompt, is_confirmed=line.on("yes"))
     with settings.writer() as client:
         response = client.txn(when=when, then=then, orelse=orelse)
     show(printer.txn(response))
@@ -245,10 +261,16 @@ txn = Command(
                   (for a key that does not exist create, mod and version are 0)
       operation   put <key> <value>, get <key>, del <key>, with the flags of these commands;
                   double quotes keep spaces, and allow \\n, \\t, \\x00 and \\u00e9
+
+    As in 'coord del', a del with two arguments needs --range. A del of every key asks for confirmation if the
+    transaction is typed on a terminal. Otherwise it needs --yes, on its own line or as a flag of this command.
     """,
     examples="""
     coord txn -i                             # asks for each part
     printf 'create("job/1") = "0"\\n\\nput job/1 mine\\n\\nget job/1\\n\\n' | coord txn
     """,
-    flags=(Flag("interactive", "Prompt for each of the three parts of the transaction.", short="i"),),
+    flags=(
+        Flag("interactive", "Prompt for each of the three parts of the transaction.", short="i"),
+        Flag("yes", "Do not ask for confirmation if a del has an empty key that means every key."),
+    ),
 )
