@@ -352,3 +352,17 @@ def test_a_program_lives_through_a_restore_from_the_bucket(hosts: list[Host], tm
     assert host.run("user", "passwd", "backups", f"--save-profile={tmp_path / 'profile'}") == 0
     subprocess.run(command_of_unit(tmp_path, BACKUP_URL=folder), check=True, timeout=WAIT_S)
     assert "0 changed" in run("snapshot", "diff", folder, f"--profile={host.profile}")[1]
+
+
+def test_only_a_snapshot_is_replaced(filled: Server, store: S3Store, tmp_path: Path) -> None:
+    flag = f"--endpoints={filled.endpoint}"
+    url = f"{ROOT}/replacing/one"
+    store.put("replacing/one", b"mine")
+    for words in (("snapshot", "save", url), ("export", f"--etcd={url}")):
+        assert "will not replace" in str(run(*words, flag))
+    assert store.get("replacing/one").bytes() == b"mine"
+    store.put("replacing/one", b"")
+    assert [run("snapshot", "save", url, flag)[0] for _ in range(2)] == [0, 0]
+    (file := tmp_path / "mine").write_text("mine")
+    assert "will not replace" in str(run("snapshot", "fetch", url, str(file)))
+    assert file.read_text() == "mine"

@@ -258,3 +258,12 @@ def test_a_refused_certificate_has_its_reason(
         True,
         False,
     )
+
+
+def test_the_start_of_an_object_that_is_missing_or_unreadable_is_empty(bucket: FakeS3) -> None:
+    storage = Storage.of(URL)
+    assert storage.start_of(URL, 4) == b""
+    write(b"a backup")
+    assert (storage.start_of(URL, 4), storage.start_of(URL, 64)) == (b"a ba", b"a backup")
+    bucket.faults = {kind: [refuses(403, "AccessDenied")] for kind in ("head", "get")}
+    assert storage.start_of(URL, 4) == b""

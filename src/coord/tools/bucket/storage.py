@@ -115,6 +115,14 @@ class Storage:
             raise
         return Version(url, found["size"], found["e_tag"])
 
+    def start_of(self, url: BucketUrl, length: int) -> bytes:
+        """Return the first `length` bytes of an object, or none if it is missing or cannot be read."""
+        with suppress(CommandError):
+            found = self._head(url)
+            if size := found["size"]:
+                return self._part(Version(url, size, found["e_tag"]), 0, min(length, size))
+        return b""
+
     def _head(self, url: BucketUrl) -> ObjectMeta:
         with _explained("read", url):
             try:

@@ -12,11 +12,15 @@ from typing import cast
 import pytest
 from attrs import field, frozen
 
+from bench.launcher import free_port
 from coord.cli.commands.backups.snapshot.download import fetch, to_file, to_pipe
 from coord.cli.global_flags import Settings, cluster_errors
 from coord.client.responses import Header, SnapshotResponse
 from coord.errors import ApiError, DamageError, DeadlineExceeded, InvalidArgument, ResourceExhausted, no_leader
+from coord.etcd.files.bolt_pages import Meta
+from coord.store.snapshot.file import MAGIC
 from coord.tools.errors import CommandError
+from tests.cli.runners import clean_environ, run_here
 from tests.kill_points import kill_at_every_step
 from tests.store.offline.test_restore import make_snapshot
 
@@ -33,7 +37,7 @@ def chunks(data: bytes) -> Iterator[bytes]:
 
 def test_a_saved_file_is_complete_and_readable_only_by_its_owner(data: bytes, tmp_path: Path) -> None:
     path = tmp_path / "backup"
-    path.write_text("the backup before")
+    path.write_bytes(MAGIC + b"before")
     assert to_file(chunks(data), path).keys == 2
     assert path.read_bytes() == data
     assert path.stat().st_mode & 0o777 == 0o600
@@ -46,12 +50,12 @@ def test_an_incomplete_backup_does_not_replace_the_file(data: bytes, tmp_path: P
         raise CommandError("the node has gone")
 
     path = tmp_path / "backup"
-    path.write_text("the backup before")
+    path.write_bytes(MAGIC + b"before")
     with pytest.raises(CommandError, match="gone"):
         to_file(broken(), path)
     with pytest.raises(DamageError, match="backup is not a complete snapshot"):
         to_file(chunks(data[:-1]), path)
-    assert path.read_text() == "the backup before"
+    assert path.read_bytes() == MAGIC + b"before"
     assert list(tmp_path.iterdir()) == [path]
 
 
@@ -69,7 +73,7 @@ def test_the_temporary_file_of_a_killed_save_is_reused(data: bytes, tmp_path: Pa
 @pytest.mark.slow
 def test_a_killed_save_leaves_the_backup_before_or_the_new_one(data: bytes, tmp_path: Path) -> None:
     path = tmp_path / "backup"
-    before = b"the backup before"
+    before = MAGIC + b"before"
     path.write_bytes(before)
     found = []
     for _ in kill_at_every_step(lambda: to_file(chunks(data), path)):
@@ -192,3 +196,36 @@ def test_a_refusal_that_all_nodes_give_is_said_once() -> None:
     with pytest.raises(CommandError) as raised:
         next(fetch(cast(Settings, nodes), serializable=False))
     assert raised.value.text.count("user name is empty") == 1
+
+
+@pytest.mark.parametrize("start", [b"", MAGIC, Meta(4096, 3, 2, 4, 1).to_page(0)], ids=["empty", "coord", "etcd"])
+def test_an_empty_file_or_a_snapshot_is_replaced(start: bytes, data: bytes, tmp_path: Path) -> None:
+    (path := tmp_path / "backup").write_bytes(start)
+    to_file(chunks(data), path)
+    assert path.read_bytes() == data
+
+
+@pytest.mark.parametrize("command", ["snapshot save {}", "export --etcd={}"])
+@pytest.mark.parametrize("name", ["backup.toml", "link"])
+def test_any_other_file_is_refused_before_the_cluster_is_asked(
+    command: str, name: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("os.nice", lambda _: 0)
+    (path := tmp_path / "backup.toml").write_text("password = 'the only copy'")
+    (tmp_path / "link").symlink_to(path)
+    words = [*command.format(tmp_path / name).split(), f"--endpoints=127.0.0.1:{free_port()}"]
+    status, _, errors = run_here(words, clean_environ())
+    assert (status, b"is not a snapshot of coord or etcd" in errors) == (1, True)
+    assert path.read_text() == "password = 'the only copy'"
+
+
+def test_a_file_that_appears_during_the_download_is_kept(data: bytes, tmp_path: Path) -> None:
+    path = tmp_path / "backup"
+
+    def slowly() -> Iterator[bytes]:
+        path.write_text("mine")
+        yield data
+
+    with pytest.raises(CommandError, match="will not replace"):
+        to_file(slowly(), path)
+    assert (path.read_text(), list(tmp_path.iterdir())) == ("mine", [path])

@@ -52,7 +52,8 @@ export = Command(
         *(flag for flag in GET_FLAGS if flag.name in ("prefix", "from-key", "rev", "consistency")),
         Flag(
             "etcd",
-            "Write the whole cluster to this file in etcd's snapshot format, instead of printing JSON.",
+            "Write the whole cluster to this file in etcd's snapshot format, instead of printing JSON. An existing "
+            "file is replaced only if it is empty or a snapshot.",
             "",
             text_value,
             "FILE|URL",

@@ -13,6 +13,7 @@ from attrs import asdict
 
 from coord.cli.commands.backups.snapshot.bucket import storage_of
 from coord.cli.commands.backups.snapshot.download import fetch, new_file
+from coord.cli.commands.backups.snapshot.replacing import check_object_is_replaceable
 from coord.cli.global_flags import Settings
 from coord.cli.output.printer import Report
 from coord.cli.output.rows import human_bytes
@@ -41,6 +42,7 @@ def _new_object(text: str) -> Iterator[BinaryIO]:
         )
     storage = storage_of(url)
     storage.check_bucket(url)
+    check_object_is_replaceable(storage, url)
     with tempfile.TemporaryFile() as file:
         yield file
         size = file.seek(0, os.SEEK_END)

@@ -155,7 +155,8 @@ snapshot = Group(
 
             The first endpoint that answers sends the snapshot. While clients are writing, it sends slowly, so as not to
             delay them. The file is verified before it gets its final name. With '-', the snapshot goes to standard
-            output. It holds all keys and values unencrypted.
+            output. It holds all keys and values unencrypted. An existing file is replaced only if it is empty, or
+            begins like a snapshot of coord or etcd.
 
             A URL such as s3://bucket/coord/ names object storage. Credentials, region and endpoint come from the
             cloud's usual variables. If the URL ends in a slash, the backup is named after the cluster and the time, and
@@ -191,7 +192,11 @@ snapshot = Group(
             "fetch",
             _fetch,
             usage="<URL> <file> [flags]",
-            text="Copy a backup from object storage to a file, and check it. No running node is needed.",
+            text="""
+            Copy a backup from object storage to a file, and check it. No running node is needed.
+
+            An existing file is replaced only if it is empty, or begins like a snapshot of coord or etcd.
+            """,
             examples="coord snapshot fetch s3://bucket/coord/ backup.snapshot",
         ),
         Command(

@@ -14,6 +14,7 @@ from typing import BinaryIO, Final
 
 from attrs import evolve
 
+from coord.cli.commands.backups.snapshot.replacing import check_file_is_replaceable
 from coord.cli.global_flags import Settings
 from coord.cli.output.rows import human_bytes
 from coord.cli.stdio import show_message, show_progress
@@ -167,12 +168,11 @@ def to_file(chunks: Iterator[bytes], path: Path) -> Contents:
 
 @contextmanager
 def new_file(path: Path) -> Iterator[BinaryIO]:
-    """Yield a temporary file beside `path`. If the block succeeds, the file is synced and renamed to `path`."""
-    if path.exists() and not path.is_file():
-        raise CommandError(
-            f"cannot write to {path}: it exists, and is not a regular file",
-            hint="to write to standard output, pass '-' as the file",
-        )
+    """Yield a temporary file beside `path`. If the block succeeds, the file is synced and renamed to `path`.
+
+    Raises `CommandError` if that would replace a file that is neither empty nor a snapshot.
+    """
+    check_file_is_replaceable(path)
     path = path.resolve()
     part = path.with_name(f".{path.name}.part")
     descriptor = _open_part(part)
@@ -181,6 +181,7 @@ def new_file(path: Path) -> Iterator[BinaryIO]:
             yield file
             file.flush()
             os.fsync(descriptor)
+            check_file_is_replaceable(path)  # another file may have appeared during a long download
             # Rename before closing, while the file lock is still held, so that no other save can write to this file.
             part.replace(path)
     except BaseException:

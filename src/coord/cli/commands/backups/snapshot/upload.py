@@ -12,6 +12,7 @@ from attrs import define
 
 from coord.cli.commands.backups.snapshot.bucket import storage_of
 from coord.cli.commands.backups.snapshot.download import fetch, is_transient, write_checked
+from coord.cli.commands.backups.snapshot.replacing import check_object_is_replaceable
 from coord.cli.global_flags import Settings
 from coord.cli.stdio import show_message, show_progress
 from coord.client.sync.client import BlockingClient
@@ -68,6 +69,7 @@ class _Upload:
         """Save the backup, and return its URL and its summary."""
         url = self.target
         self._storage.check_bucket(url)
+        check_object_is_replaceable(self._storage, url)
         size_bytes_max = 0
 
         def plan(client: BlockingClient) -> None:
