@@ -120,6 +120,13 @@ def test_only_teams_get_in_and_they_follow_the_values(site: Site) -> None:
     assert site.exec("user list").split() == ["by-hand", "root", "shop"]
     assert site.exec("get gone/a --print-value-only") == "1\n"
 
+    bare = {"shop": {**SHOP["shop"], "readPrefix": "cfg"}}
+    with pytest.raises(CommandError, match=r"teams\.shop\.read-prefix: cfg must end with a separator"):
+        site.job(bare).finish()
+    site.exec("role grant-permission shop read cfg --prefix")
+    site.job(bare).finish()
+    assert any("a new cluster would refuse it" in line for line in site.said)
+
     with site.connect("shop") as old:
         del site.api.objects["infra/secrets/coord-shop"]
         site.job(SHOP).finish()

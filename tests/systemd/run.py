@@ -334,7 +334,8 @@ def a_host_leaves_and_joins_again(hosts: list[Host]) -> None:
 
 def the_ca_is_replaced(hosts: list[Host]) -> None:
     first, second, _ = hosts
-    first.run("coord user add web --read-prefix greeting --save-profile web.toml; cp /etc/coord/ca.crt old.crt")
+    first.run("""coord user add web --read-prefix web/ --save-profile web.toml
+        coord role grant-permission web read greeting; cp /etc/coord/ca.crt old.crt""")
     first.run("coord ca rotate; coord profile refresh web.toml")
     second.run("coord ca rotate --yes")
     for host in hosts:
@@ -390,7 +391,8 @@ def all_data_is_lost(hosts: list[Host]) -> None:
     old, *others = hosts
     storage = new_host(old.machine)
     variables = bucket.serve_bucket(storage)
-    old.run("""mkdir saved; coord user add app --read-prefix greeting --save-profile saved/app.toml
+    old.run("""mkdir saved; coord user add app --read-prefix app/ --save-profile saved/app.toml
+        coord role grant-permission app read greeting
         find /etc/coord /var/lib/coord-members -regex '.*[/.]ca.\\(crt\\|key\\)' -exec cp {} saved ';'""")
     bucket.start_timer(hosts, variables)
     bucket.check_failure_fails_the_unit(old)

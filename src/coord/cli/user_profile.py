@@ -18,12 +18,14 @@ from coord.cli.current_profile import cas_of, changes, current_profile, settings
 from coord.cli.global_flags import Settings
 from coord.cli.recent_logins import recent_logins
 from coord.cli.saving_profiles import change_profile, write_profile
+from coord.cli.stdio import show_message
 from coord.client.connection.profile import Profile, read_profile, render_profile
 from coord.client.sync.client import BlockingClient, connect_sync
 from coord.errors import InvalidArgument
 from coord.helpers.atomic_file import write_atomically
 from coord.helpers.shell import for_shell
 from coord.tools.errors import CommandError, bad_arguments, file_errors
+from coord.tools.users.bare_prefixes import bare_prefix_warnings, new_bare_prefixes
 from coord.tools.users.declaration import User
 from coord.tools.users.plan import Change, additions, removals
 from coord.tools.users.state import State, StoredUser, permissions_of
@@ -55,7 +57,7 @@ def add_user(
             "choose another name for this user",
         )
     has_user = name in client.user_list().names
-    has_role = name in client.role_list().names
+    all_roles = client.role_list().names
     path = Path(file) if file and not is_printed(file) else None
     if path and path.exists() and not has_user:
         # The profile file exists but its user does not, so neither reuse nor overwrite the file. It may belong to
@@ -70,11 +72,20 @@ def add_user(
         delete = for_shell("coord", "user", "delete", name)
         hint = f"choose another name, or run '{delete}' if no person or program logs in as that user"
         raise CommandError(f"the user {name} already exists", hint=hint)
-    if user.grants and has_role and not has_user:
+    if user.grants and name in all_roles and not has_user:
         # Do not reuse an existing role of that name. It may allow more than was requested, and the users who already
         # have it would gain the new permissions.
         hint = f"choose another user name, or run 'coord role delete {for_shell(name)}' if no other user has that role"
         raise CommandError(f"cannot create a role for the new user: the role {name} already exists", hint=hint)
+    roles = frozenset(client.user_get(name).names if has_user else ())
+    state = State(
+        {name: StoredUser(roles)} if has_user else {},
+        {role: permissions_of(client, role) for role in all_roles if role == name or role in roles} if has_user else {},
+    )
+    for setting, why in new_bare_prefixes(user, state):
+        raise bad_arguments(f"--{setting}: {why}")
+    for warning in bare_prefix_warnings([user]):
+        show_message(warning)
     if path and not saved:
         _check_folder(path)
     if quota is not None:
@@ -82,10 +93,6 @@ def add_user(
     if file:
         user = evolve(user, password=user.password or secrets.token_hex(24))
         _save(settings, path, saved, _current(settings, saved, user.namespace), name, user.password)
-    state = State(
-        {name: StoredUser(frozenset(client.user_get(name).names))} if has_user else {},
-        {name: permissions_of(client, name)} if has_user and has_role else {},
-    )
     for change in additions(user, state):
         change.make(client)
     return list(removals(user, state))

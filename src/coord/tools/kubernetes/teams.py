@@ -20,6 +20,7 @@ from coord.helpers.text_file import parse_toml
 from coord.tools.errors import EXIT_INPUT, CommandError
 from coord.tools.kubernetes.api import Api
 from coord.tools.kubernetes.release import Release
+from coord.tools.users.bare_prefixes import bare_prefix_warnings
 from coord.tools.users.declaration import ROOT, Declaration, User, declaration_of
 from coord.tools.users.plan import Change, plan
 from coord.tools.users.state import State, read_state
@@ -88,6 +89,8 @@ class Teams:
             with _noting(problems, name):
                 saved[name] = self._read(name)
         users = self._apply_users(client, {name: one.password for name, one in saved.items() if one}, problems)
+        for warning in bare_prefix_warnings(users.values()):
+            self.say(warning)
         created = {}
         for name in sorted(saved.keys() - problems.keys()):
             with _noting(problems, name):

@@ -91,6 +91,19 @@ def entry_of(user: str, setting: str = "") -> str:
     return f"users.{key}.{setting}" if setting else f"users.{key}"
 
 
+def is_bare(prefix: str) -> bool:
+    """Return True if a prefix ends without a separator, so that `shop` would also cover `shopping/`."""
+    return prefix[-1:].isalnum()
+
+
+def why_not_bare(prefix: str, kind: str) -> str:
+    """Return the error for a bare prefix. `kind` is `namespace` or `prefix`."""
+    return (
+        f"{prefix} must end with a separator, or it would include every {kind} that starts with {prefix}: "
+        f"use {prefix}/ instead"
+    )
+
+
 def parse_declaration(data: bytes, folder: Path, read: Callable[[Path], bytes]) -> Declaration:
     """Parse a declaration file. Raises `ValueError`.
 
@@ -236,11 +249,8 @@ class _Entry:
                 for prefix in prefixes:
                     if len(prefix.encode()) > NAMESPACE_BYTES_MAX:
                         raise ValueError(f"a prefix must be at most {NAMESPACE_BYTES_MAX} bytes long")
-                    if setting == "namespace" and prefix[-1].isalnum():
-                        raise ValueError(
-                            f"{prefix} must end with a separator, or it would include every namespace that starts "
-                            f"with {prefix}: use {prefix}/"
-                        )
+                    if setting == "namespace" and is_bare(prefix):
+                        raise ValueError(why_not_bare(prefix, setting))
                     if grants.setdefault(prefix, allows) != allows:
                         raise ValueError(
                             f"{prefix} is declared both as read-only and as writable: keep only one of the two"

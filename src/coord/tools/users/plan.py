@@ -16,6 +16,7 @@ from coord.client.txn import interval
 from coord.helpers.sizes import size_text
 from coord.protocol.passwords import is_password
 from coord.protocol.user_limits import UNITS, Limits
+from coord.tools.users.bare_prefixes import new_bare_prefixes
 from coord.tools.users.declaration import BUILTIN_ROLES, NO_QUOTA, ROOT, Declaration, User, entry_of
 from coord.tools.users.state import Permissions, State, StoredUser
 from coord.types import PermissionType
@@ -52,6 +53,7 @@ def plan(
     }
     used = set[str]().union(*staying.values(), *(user.roles for user in users), BUILTIN_ROLES)
     unused_roles = [name for name in pruned if name in state.roles and name not in used]
+    _check_prefixes(declared, state)
     _check_roles(declared, state, staying)
     _check_root(declared, state, pruned, caller)
 
@@ -110,6 +112,12 @@ def removals(user: User, state: State) -> Iterator[Change]:
     for name, limit, old in zip(Limits._fields, user.limits, stored.limits, strict=True):
         if old and not limit:
             yield Change(subject, f"remove the limit of {old} {UNITS[name]}", partial(_set_limit, user.name, name, 0))
+
+
+def _check_prefixes(declared: Declaration, state: State) -> None:
+    for user in declared.users.values():
+        for setting, why in new_bare_prefixes(user, state):
+            raise ValueError(f"{entry_of(user.name, setting)}: {why}")
 
 
 def _check_roles(declared: Declaration, state: State, staying: dict[str, frozenset[str]]) -> None:

@@ -16,6 +16,7 @@ from coord.cli.commands.users import apply as command
 from coord.client.connection.profile import Profile, read_profile, render_profile
 from coord.client.sync.client import BlockingClient
 from coord.errors import InvalidArgument, PermissionDenied, Unavailable
+from coord.tools.errors import EXIT_ARGUMENTS, EXIT_INPUT
 from coord.tools.profile_file import update_profile
 from coord.tools.users import state
 from tests.cli.commands.users.test_profile import PATIENT
@@ -402,3 +403,23 @@ def test_a_node_that_only_lags_causes_no_warning(root, monkeypatch):
     root.run("user", "add", "shop", "--save-profile=shop.toml")
     assert has_read
     assert "Warning" not in root.errors
+
+
+@pytest.mark.parametrize(("setting", "allows"), [("prefix", "readwrite"), ("read-prefix", "read")])
+def test_a_prefix_without_a_separator_passes_only_where_it_is_in_force(setting, allows, root):
+    text = f"{SHOP}{setting} = ['a/', 'shop']"
+    add = "user", "add", "shop:shop sesame", "--save-profile=shop.toml", f"--{setting}"
+    root.apply(text, status=EXIT_INPUT)
+    assert f"users.shop.{setting}: shop must end with a separator" in root.errors
+    root.run(*add, "a/,shop", status=EXIT_ARGUMENTS)
+    assert "use shop/ instead" in root.errors
+    assert (root.run("user", "list"), Path("shop.toml").exists()) == ("root\n", False)
+
+    root.run(*add, "a/")
+    root.run(*add, "a/,shop", status=EXIT_ARGUMENTS)
+    root.run("role", "grant-permission", "shop", allows, "shop", "--prefix")
+    root.run(*add, "a/,shop")
+    assert "a new cluster would refuse it" in root.errors
+    for flags in ((), ("--check",)):
+        assert root.apply(text, *flags) == MATCHES
+        assert "a new cluster would refuse it" in root.errors
