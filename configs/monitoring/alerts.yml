@@ -72,13 +72,11 @@ groups:
           summary: "{{ $labels.instance }} uses more than 80 % of its quota."
           description: "Delete unneeded keys and compact, or raise the quota."
       - alert: CoordHistoryCut
-        expr: max by (job, user) (coord_mvcc_history_cut) == 1
+        expr: max by (job) (coord_mvcc_history_cut) == 1
         labels: {severity: warning}
         annotations:
-          summary: "Writes by {{ or $labels.user \"clients\" }} are filling the store, so the history of all keys was compacted early."
-          description: >-
-            {{ if $labels.user }}Run 'coord user limit {{ $labels.user }} --write-bytes 16Ki', or set a lower rate.
-            {{- else }}'coord du' shows what fills the store. Write less, or raise the quota.{{ end }}
+          summary: "Writes are filling the store, so the history of all keys was compacted early."
+          description: "'coord explain' shows which user writes most, and how to limit it. Write less, or raise the quota."
       - alert: CoordPrefixFillsUp
         expr: max by (job, unit) (coord_quota_used / (coord_quota_limit > 0)) >= 0.8
         for: 1m

@@ -212,14 +212,9 @@ class Metrics:
     )
     mvcc_current_revision: int = _gauge("Revision of the store on this member.")
     mvcc_compact_revision: int = _gauge("Revision of the last compaction.")
-    mvcc_history_cut: dict[str, int] = field(
-        factory=dict,
-        metadata=_describe(
-            "gauge",
-            "1 for an hour after this member, as the leader, compacted history before the retention period had "
-            "passed, because a store was near its quota. The label is a user whose keys fill the store, or empty.",
-            "user",
-        ),
+    mvcc_history_cut: int = _gauge(
+        "1 for an hour after this member, as the leader, compacted history before the retention period had passed, "
+        "because a store was near its quota. `coord explain` shows whose keys fill the store."
     )
     mvcc_keys_total: int = _gauge("Number of keys in the store.")
     mvcc_put_total: int = _counter("Puts applied, including those in transactions.")

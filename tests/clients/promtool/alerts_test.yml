@@ -305,21 +305,17 @@ tests:
               summary: "A user uses 80 % or more of its limit of leases."
               description: "'coord user limit' shows which user. Check its programs for a loop or a leak, or raise the limit."
   - input_series:
-      - {series: 'coord_mvcc_history_cut{job="a",instance="n1",user="shop"}', values: 1x40}
-      - {series: 'coord_mvcc_history_cut{job="b",instance="n4"}', values: 1x40}
+      - {series: 'coord_mvcc_history_cut{job="a",instance="n1"}', values: 1x40}
+      - {series: 'coord_mvcc_history_cut{job="b",instance="n4"}', values: 0x40}
     interval: 1m
     alert_rule_test:
       - alertname: CoordHistoryCut
         eval_time: 24m
         exp_alerts:
-          - exp_labels: {severity: warning, job: a, user: shop}
+          - exp_labels: {severity: warning, job: a}
             exp_annotations:
-              summary: "Writes by shop are filling the store, so the history of all keys was compacted early."
-              description: "Run 'coord user limit shop --write-bytes 16Ki', or set a lower rate."
-          - exp_labels: {severity: warning, job: b}
-            exp_annotations:
-              summary: "Writes by clients are filling the store, so the history of all keys was compacted early."
-              description: "'coord du' shows what fills the store. Write less, or raise the quota."
+              summary: "Writes are filling the store, so the history of all keys was compacted early."
+              description: "'coord explain' shows which user writes most, and how to limit it. Write less, or raise the quota."
   - input_series:
       - {series: 'coord_jobs_overdue{job="a",instance="n1"}', values: 1x40}
       - {series: 'coord_jobs_overdue{job="a",instance="n2"}', values: 1x40}

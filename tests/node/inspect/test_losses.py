@@ -187,13 +187,13 @@ def test_the_team_that_cuts_the_history_is_named_with_the_command_that_limits_it
         # The quiet team has more of the history, and more of the newest revisions.
         for _ in range(14):
             await root.put(b"quiet/state", bytes(16 * KIB))
-        assert shown() == ['coord_mvcc_history_cut{user=""} 0']
+        assert shown() == ["coord_mvcc_history_cut 0"]
         while root.node.machine.compact_revision <= 0:
             await root.put(key, bytes(16 * KIB))
             await root.write_many([[0, int(Op.PUT), None, [b"quiet/state", b""]]] * 20)
             await trio.sleep(0.3)
         await trio.sleep(1)
-        assert shown() == [f'coord_mvcc_history_cut{{user="{user}"}} 1' for user in named or [""]]
+        assert shown() == ["coord_mvcc_history_cut 1"], "anybody may read the metrics, so they name no user"
         ((kind, *row),) = [row for row in (await root.request(Method.INCIDENTS, []))[0] if row[0] != "warning"]
         assert kind == "history_dropped"
         assert re.findall("'coord user limit (.*?) --write-bytes 16Ki'", " ".join(map(str, row[3:5]))) == [
@@ -205,7 +205,7 @@ def test_the_team_that_cuts_the_history_is_named_with_the_command_that_limits_it
             )
         ) == bool(named)
         root.node.quota._compacted_early_at -= 3_600
-        assert shown() == ['coord_mvcc_history_cut{user=""} 0']
+        assert shown() == ["coord_mvcc_history_cut 0"]
 
     def shown():
         collect(metrics := Metrics(), nodes[0], nodes[0].env.log)

@@ -77,7 +77,6 @@ class QuotaMonitor(Part):
     _known_full: Set[int] = frozenset()
     _lacks_quorum: bool = False
     """True if the members that still have free disk space do not form a quorum."""
-    _heavy_writers: Sequence[str] = ()
     _compacted_early_at: float = -math.inf
 
     def __attrs_post_init__(self) -> None:
@@ -132,18 +131,13 @@ class QuotaMonitor(Part):
     def _own_share(self) -> float:
         return (self.in_use_bytes + self.store.overlay_bytes) / self.quota_bytes if self.quota_bytes > 0 else 0.0
 
-    def note_early_compaction(self, heavy_writers: Sequence[str]) -> None:
-        """Record that history was compacted early to make space, and which users filled the store, if known."""
-        self._heavy_writers = heavy_writers
+    def note_early_compaction(self) -> None:
+        """Record that history was compacted early to make space."""
         self._compacted_early_at = self.clock()
 
-    def history_cut_by(self) -> Sequence[str]:
-        """Return the users whose writes forced a compaction ahead of the retention time within the last hour.
-
-        The result is `[""]` if the writers are unknown, and empty if there was no such compaction.
-        """
-        is_recent = self.clock() - self._compacted_early_at < _EARLY_COMPACTION_SHOWN_S
-        return self._heavy_writers or [""] if is_recent else []
+    def has_cut_history(self) -> bool:
+        """Return True if this member has compacted history ahead of the retention time within the last hour."""
+        return self.clock() - self._compacted_early_at < _EARLY_COMPACTION_SHOWN_S
 
     def on_refusal(self) -> bool:
         """Handle a write being refused for lack of space: a leader re-evaluates the alarms immediately.

@@ -72,7 +72,7 @@ class QuotaCompaction(Part):
         size_bytes = int((self.quota.in_use_bytes + self.store.overlay_bytes) * _SEARCHED_RATIO)
         keys = yield from newest_keys(self.store, machine.compact_revision, machine.revision, size_bytes)
         team = yield from team_of(machine.auth, keys)
-        self.quota.note_early_compaction(team.users if team else ())
+        self.quota.note_early_compaction()
         if team is not None:
             self.log("compaction.history.filled", users=list(team.users), percent=round(100 * team.share))
 

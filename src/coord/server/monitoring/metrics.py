@@ -99,7 +99,7 @@ def collect(metrics: Metrics, node: Node, log: Log) -> None:
     metrics.mvcc_db_total_size_in_use_in_bytes = node.quota.in_use_bytes
     metrics.mvcc_current_revision = machine.revision
     metrics.mvcc_compact_revision = machine.compact_revision
-    metrics.mvcc_history_cut = dict.fromkeys(node.quota.history_cut_by(), 1) or {"": 0}
+    metrics.mvcc_history_cut = int(node.quota.has_cut_history())
     metrics.mvcc_keys_total = len(machine.index.keys)
     metrics.mvcc_put_total = machine.applied_by_op[Op.PUT]
     metrics.mvcc_delete_total = machine.applied_by_op[Op.DELETE_RANGE]
