@@ -11,6 +11,8 @@ from http.client import HTTPConnection
 from pathlib import Path
 
 import pytest
+from websockets.exceptions import InvalidStatus
+from websockets.sync.client import connect
 
 import coord
 from bench.launcher import START_TIMEOUT_S, free_port, until
@@ -87,6 +89,10 @@ def test_the_commands_of_the_message_move_the_data(tmp_path: Path) -> None:
                     assert [pair.value for pair in client.range("app/color")] == [b"green"]
                 until(lambda: status_of(probes, "/readyz") == 200, START_TIMEOUT_S, "ready")
                 assert (status_of(probes, "/metrics"), status_of(probes, "/v3/kv/range", "POST")) == (200, 404)
+                with connect(f"ws://127.0.0.1:{clients}/v3/watch", origin=f"http://127.0.0.1:{clients}", proxy=None):
+                    pass
+                with pytest.raises(InvalidStatus, match="403"):
+                    connect(f"ws://127.0.0.1:{clients}/v3/watch", origin="https://news.example", proxy=None).close()
             finally:
                 node.terminate()
     lines = [json.loads(line) for line in (tmp_path / "log").read_text().splitlines()]

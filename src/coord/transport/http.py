@@ -128,6 +128,11 @@ def _host_names(values: Iterable[str]) -> frozenset[str]:
     return frozenset(map(_host_name, values))
 
 
+def _port(authority: str, is_tls: bool) -> str:
+    """Return the port of `host:port`, or else the default port of HTTP or HTTPS."""
+    return authority.rpartition("]")[2].partition(":")[2] or ("443" if is_tls else "80")
+
+
 def _is_same_origin(request: HttpRequest, *schemes: str) -> bool:
     """Return True if the `Origin` header has the same host and port as the `Host` header, and one of `schemes`."""
     scheme, _, authority = request.headers.get("origin", "").lower().partition("://")
@@ -228,6 +233,9 @@ class Router:
     from that origin become `PageLink`s."""
     lets_page_call: bool = False
     """If True, the web UI (that is, the server's own origin) may also call etcd's JSON API."""
+    lets_own_websockets_call: bool = False
+    """If True, a WebSocket may call etcd's JSON API if its `Origin` names this server, whatever the web UI may do.
+    Python's websocket-client is no browser, but always sends the address that it dials as its `Origin`."""
     timeout_s: float = HANDSHAKE_TIMEOUT_S
     """The timeout for the handshake. While a plain HTTP response is sent, it restarts after every `PROGRESS_BYTES`."""
 
@@ -439,23 +447,44 @@ class Router:
             )
 
     def _check_own_origin(self, request: HttpRequest, sock: socket.socket) -> None:
-        """Raise `RefusedError` unless the request's origin is this server's own web UI.
+        """Raise `RefusedError` unless the request's origin is this server itself, and may make this request.
 
         After a DNS rebinding attack, a foreign page also has an `Origin` that equals its `Host`. The host must
         therefore be a known name of this server: `"*"` in `hosts` is not enough.
         """
         refusal = f"origin {request.headers['origin']!r} is not allowed here"
-        if not self.has_page or not _is_same_origin(request, "https" if isinstance(sock, TlsSocket) else "http"):
+        is_tls = isinstance(sock, TlsSocket)
+        is_api_socket = self.lets_own_websockets_call and self.is_api(request.path) and is_upgrade(request)
+        if is_api_socket and self._is_named_by_origin(request, is_tls):
+            return
+        if not (self.has_page or is_api_socket) or not _is_same_origin(request, "https" if is_tls else "http"):
             raise RefusedError(403, f"{refusal}: see --cors")
         if not self._is_own_host(request.headers["host"]):
             raise RefusedError(403, f"{refusal}: to allow it, add its host to --host-whitelist")
         if not self.lets_page_call and self.is_api(request.path):
             raise RefusedError(403, f"{refusal}: see --ui")
 
+    def _is_named_by_origin(self, request: HttpRequest, is_tls: bool) -> bool:
+        """Return True if `Origin` has the port that the client dialed, and the dialed address or a known name.
+
+        The scheme does not count, because older releases of websocket-client send `http` for a `wss://` URL too.
+        """
+        scheme, _, authority = request.headers["origin"].lower().partition("://")
+        host = request.headers.get("host", "")
+        if scheme not in ("http", "https"):
+            return False
+        if _port(authority, scheme == "https") != _port(host, is_tls or scheme == "https"):
+            return False
+        name = _host_name(authority)
+        # Unlike in `Host`, not just any address will do: a foreign page can be served from an address too.
+        return self._is_known_name(name) or (_is_address(name) and name == _host_name(host))
+
     def _is_own_host(self, host: str) -> bool:
         name = _host_name(host)
-        is_known = name == "localhost" or name in self.hosts or _is_address(name)
-        return is_known or is_certified(name, self.certified_hosts())
+        return _is_address(name) or self._is_known_name(name)
+
+    def _is_known_name(self, name: str) -> bool:
+        return name == "localhost" or name in self.hosts or is_certified(name, self.certified_hosts())
 
     def _check_upgrade(self, request: HttpRequest) -> None:
         headers = request.headers

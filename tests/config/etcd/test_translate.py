@@ -79,7 +79,7 @@ def test_the_defaults_are_those_of_etcd() -> None:
     assert config.listen_client_urls == config.advertise_client_urls == (Url("localhost", 2379),)
     assert config.initial_cluster == (("default", (Url("localhost", 2380),)),)
     assert config.etcd_metrics
-    assert config.host_whitelist == config.cors == ("*",)
+    assert (config.host_whitelist, config.cors) == (("*",), ())
     assert config.without_effect == config.unrecognized == ()
 
 
@@ -285,6 +285,11 @@ def test_values_in_a_file(content: str, attribute: str, value: object) -> None:
         ("name: {a: b}", "name must be a string"),
         ("discovery-config: {endpoints: [a]}", "discovery-config.endpoints in etcd.yaml. is refused"),
         ("client-transport-security: {trusted-ca-file: a, allowed-cn: [b]}", "would accept every certificate"),
+        ("client-transport-security:\n  trusted_ca_file: a", "line 2: trusted_ca_file .* did you mean trusted-ca-file"),
+        ("peer-transport-security: {client-certs-auth: true}", "not a key of peer-transport-security"),
+        ("peer-transport-security: {zzz: }", "correct or delete it"),
+        ("client-transport-security: {peer-trusted-ca-file: a}", "not a key of client-transport-security"),
+        ("x: &x {ca-file: a}\nclient-transport-security: {<<: *x}", "ca-file is not a key"),
         pytest.param("- " * 2_000, "nested too deeply", id="deep"),
     ],
 )
@@ -299,3 +304,12 @@ def test_serve_points_to_coord_etcd() -> None:
     assert load({}, {"ETCD_NAME": "n1", "ETCD_DATA_DIR": "", "ETCDCTL_API": "3"}, read_file).etcd_variables == (
         "ETCD_NAME",
     )
+
+
+@pytest.mark.parametrize("side", ["client", "peer"])
+def test_every_key_that_etcd_has_in_a_tls_section_is_accepted(side: str) -> None:
+    texts = "cert-file key-file client-cert-file client-key-file trusted-ca-file allowed-cn allowed-hostname"
+    lines = [f"  {key}:" for key in texts.split()]
+    lines += [f"  {key}: false" for key in ("client-cert-auth", "auto-tls", "skip-client-san-verification")]
+    config = from_file("\n".join(["stray: 1", f"{side}-transport-security:", *lines]))
+    assert config.unrecognized[0] == "stray"

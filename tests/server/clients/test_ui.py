@@ -218,3 +218,39 @@ def test_a_read_only_page_may_ask_all_that_its_views_need() -> None:
     numbers = {name: int(number) for name, number in re.findall(r"\b([A-Z_]+) = (\d+)", source)}
     assert len(numbers) > 5
     assert numbers.items() <= {Method(code).name: code for code in READING}.items()
+
+
+@pytest.mark.parametrize("ui", ["read-only", "off"])
+@pytest.mark.parametrize(
+    ("host", "origin", "status"),
+    [
+        ("any.example:2379", None, 101),
+        ("localhost:2379", "http://localhost:2379", 101),
+        ("192.0.2.1:2379", "http://192.0.2.1:2379", 101),
+        ("[::1]:2379", "http://[::1]:2379", 101),
+        ("192.0.2.1:2379", "http://n1.example:2379", 101),
+        ("n1.example", "https://n1.example", 101),
+        ("n1.example", "http://n1.example", 101),
+        ("localhost:2379", "http://localhost:8080", 403),
+        ("localhost:2379", "http://localhost", 403),
+        ("[::1]:2379", "http://[::1]:8080", 403),
+        ("localhost:2379", "http://192.0.2.1:2379", 403),
+        ("localhost:2379", "http://other.example:2379", 403),
+        ("other.example:2379", "http://other.example:2379", 403),
+        ("localhost:2379", "ftp://localhost:2379", 403),
+        ("localhost:2379", "null", 403),
+    ],
+)
+def test_coord_etcd_takes_a_websocket_of_the_api_whose_origin_names_the_node(
+    host: str, origin: str | None, status: int, ui: str
+) -> None:
+    headers = {"Host": host, **UPGRADE} | ({"Origin": origin} if origin else {})
+    settings = {"hosts": ("*", "n1.example"), "ui": ui, "lets_own_websockets_call": True}
+    assert ask("GET /v3/watch", headers, **settings)[0] == status
+
+
+def test_only_websockets_of_the_api_under_coord_etcd_pass_by_their_origin() -> None:
+    own = {"Origin": "http://localhost:7379"}
+    assert ask("GET /v3/watch", own | UPGRADE, ui="read-only")[0] == 403
+    assert ask("POST /v3/kv/put", own, ui="read-only", lets_own_websockets_call=True)[0] == 403
+    assert ask("GET /", own | UPGRADE, ui="off", lets_own_websockets_call=True)[0] == 403

@@ -25,7 +25,6 @@ DEFAULTS: Final = {
     "listen-client-urls": "http://localhost:2379",
     "listen-peer-urls": "http://localhost:2380",
     "auth-token-ttl": "300",
-    "cors": "*",
     "host-whitelist": "*",
     "insecure": "true",
     "etcd-metrics": "true",

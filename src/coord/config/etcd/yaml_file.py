@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import difflib
 import re
 from collections.abc import Iterator
 from decimal import Decimal
@@ -18,6 +19,17 @@ _SECTIONS: Final = {
     "discovery-config": "discovery-",
 }
 """Maps each nested section of etcd's YAML file to the prefix that turns its keys into flag names."""
+_ETCD_TLS_KEYS: Final = (
+    "cert-file key-file client-cert-file client-key-file client-cert-auth trusted-ca-file auto-tls allowed-cn "
+    "allowed-hostname skip-client-san-verification"
+)
+_TLS_KEYS: Final = {
+    "client-transport-security": (
+        f"{_ETCD_TLS_KEYS} client-crl-file client-cert-allowed-hostname cipher-suites tls-min-version tls-max-version"
+    ).split(),
+    "peer-transport-security": f"{_ETCD_TLS_KEYS} crl-file cert-allowed-cn cert-allowed-hostname".split(),
+}
+"""The keys that each TLS section may have: those of etcd, and the other TLS flags that the section's prefix reaches."""
 _RENAMED: Final = {
     "allowed-hostname": "client-cert-allowed-hostname",
     "peer-allowed-hostname": "peer-cert-allowed-hostname",
@@ -60,11 +72,24 @@ def _settings(document: Any) -> Iterator[tuple[str, str, str]]:
             yield key, key, _text(key, node) if key.removeprefix(EXPERIMENTAL) in NAMES else ""
         elif not _is_null(node):
             for inner, value in _items(node, key):
+                _refuse_unknown_tls_key(key, inner, value)
                 name = _SECTIONS[key] + inner
                 # Skip the two sections with the credentials for a discovery service. A file that really uses discovery
                 # is refused anyway, because it also sets the discovery endpoints.
                 if name not in ("discovery-secure", "discovery-auth"):
                     yield f"{key}.{inner}", _RENAMED.get(name, name), _text(inner, value)
+
+
+def _refuse_unknown_tls_key(section: str, key: str, node: Any) -> None:
+    """Raise `ValueError` for an unknown key in a TLS section. Ignoring a misspelt one could let everybody in."""
+    known = _TLS_KEYS.get(section)
+    if known is None or key in known:
+        return
+    close = difflib.get_close_matches(key.replace("_", "-"), known, 1)
+    raise ValueError(
+        f"line {node.start_mark.line + 1}: {key} is not a key of {section}, and ignoring it could let everybody in: "
+        + (f"did you mean {close[0]}?" if close else "correct or delete it")
+    )
 
 
 def _items(node: Any, what: str, *, may_merge: bool = True) -> Iterator[tuple[str, Any]]:
