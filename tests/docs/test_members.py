@@ -53,7 +53,8 @@ class Hosts:
             commands = commands.replace(old, new)
         ids = self.members()
         commands = ID.sub(lambda match: ids[self.names[match[0]]], commands)
-        return self.shell.run(commands.replace("10.0.0.", "127.0.0."))
+        # These nodes have no certificates. test_runbooks.py runs the samples with theirs.
+        return self.shell.run(commands.replace("10.0.0.", "127.0.0.").replace("https://", "http://"))
 
     def join(self, name: str, added: str) -> None:
         """Start a node with the settings that `coord member add` printed."""

@@ -119,6 +119,7 @@ def test_the_sample_configuration_is_valid_unchanged() -> None:
     config = load({"config-file": "configs/coord.toml"}, {}, lambda path: (ROOT / path).read_text(encoding="utf-8"))
     assert config.data_dir == "/var/lib/coord"
     assert (config.auto_compaction_mode, config.auto_compaction_retention) == ("periodic", 86_400_000)
+    assert config.backup_dir == "/var/lib/coord-backups"
     assert config.auto_compaction_before_quota
     assert not ServeConfig().auto_compaction_before_quota
 
@@ -158,7 +159,7 @@ def service() -> configparser.SectionProxy:
         ("LogRateLimitBurst", "10000000"),
         ("KillMode", "mixed"),
         ("DynamicUser", "yes"),
-        ("StateDirectory", "coord"),
+        ("StateDirectory", "coord coord-backups"),
         ("StateDirectoryMode", "0700"),
         ("NoNewPrivileges", "yes"),
         ("ProtectSystem", "strict"),

@@ -67,7 +67,11 @@ def on_all(hosts: list[Host], block: str) -> list[str]:
 
 def set_up(page: Page, hosts: list[Host]) -> None:
     first = hosts[0]
-    install, start = page["Set up three hosts"]
+    certify, install, start = page["Set up three hosts"]
+    first.run(certify)
+    for host in hosts:
+        for name in ("ca.crt", f"{host.name}.crt", f"{host.name}.key"):
+            shutil.copy(first.home / "certs" / name, host.home)
     on_all(hosts, install)
     for host in hosts:
         host.settings.write_text(host.local(host.settings.read_text()))
@@ -79,6 +83,10 @@ def set_up(page: Page, hosts: list[Host]) -> None:
     said = first.run(connect.replace("etcdctl", "coord"))
     assert said.startswith("OK\ngreeting\nhello\n")
     assert "has_leader 1" in said
+    first.run('until [ "$(coord member list | grep -c https://10.0.0.*https://10.0.0.)" = 3 ]; do sleep 0.2; done')
+    assert all("config.url.unserved" not in host.log for host in hosts)
+    for host in hosts:
+        host.run("until ls /var/lib/coord-backups/*.snapshot; do sleep 0.2; done")
 
 
 def operate(page: Page, hosts: list[Host]) -> None:
@@ -91,21 +99,6 @@ def operate(page: Page, hosts: list[Host]) -> None:
     assert not any((last.root / "var/lib/coord").iterdir())
 
 
-def secure(page: Page, hosts: list[Host]) -> None:
-    first = hosts[0]
-    make, install, settings, restart, check = page["Secure a new cluster"]
-    first.run(make)
-    for host in hosts:
-        for name in ("ca.crt", f"{host.name}.crt", f"{host.name}.key"):
-            shutil.copy(first.home / "certs" / name, host.home)
-        host.run(install)
-        host.settings.write_text(host.settings.read_text() + host.local(settings).replace("n1.", f"{host.name}."))
-    on_all(hosts, restart)
-    first.run(check)
-    first.run('until [ "$(coord member list | grep -c https://10.0.0.)" = 3 ]; do sleep 0.2; done')
-    assert all("config.url.unserved" not in host.log for host in hosts)
-
-
 def add_users(by_hand: Page, page: Page, host: Host) -> None:
     assert "Authentication Enabled" in host.run(*by_hand["Enable authentication"])
     assert "Old password ended" in host.run(*page["Passwords and tokens"])
@@ -115,8 +108,6 @@ def add_users(by_hand: Page, page: Page, host: Host) -> None:
 def back_up(by_hand: Page, page: Page, hosts: list[Host]) -> None:
     first, *others = hosts
     assert "Snapshot saved" in first.run(*page["Make a backup"])
-    for host in hosts:
-        host.run(*by_hand["Let nodes make backups"])
     first.run("coord del greeting")
     # The other blocks are for hosts from `coord init`: see tests/systemd.
     (_, stop, _) = page["Restore a backup"]
@@ -152,7 +143,6 @@ def test_the_runbooks_work_one_after_the_other(hosts: list[Host]) -> None:
     set_up(by_hand, hosts)
     assert hosts[0].run(*members["Replace a dead member"]).count("is healthy") == 3
     operate(operations, hosts)
-    secure(by_hand, hosts)
     add_users(by_hand, users, hosts[0])
     hosts[1].run(*operations[RESTART])
     back_up(by_hand, backups, hosts)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import difflib
+import os
 import re
 from collections.abc import Callable, Iterable, Mapping
 from pathlib import Path
@@ -200,6 +201,28 @@ def empty_file_problems(file: str, default_dir: str, advice: str) -> list[str]:
         f"{file} has no settings, so the node would create a new, empty cluster in {default_dir}: restore that file, "
         f"or {advice}"
     ]
+
+
+def check_place_of_new_member(config: ServeConfig, environ: Mapping[str, str]) -> None:
+    """Raise `ConfigError` if a new member would be made in a place that its config file does not clearly name.
+
+    A relative or absent `data-dir` starts at the working directory. A node that is started from the wrong directory
+    would miss its data, and create an empty cluster without authentication at the old address.
+    """
+    if not config.config_file or config.sources.get("data-dir", "file") != "file" or has_member(config.data_dir):
+        return
+    here = os.path.realpath(config.data_dir)
+    beside = os.path.realpath(Path(config.config_file).parent / config.data_dir)
+    # A service that runs in its `StateDirectory=`, as the shipped unit does, has the same directory at every start.
+    state_directories = filter(None, environ.get("STATE_DIRECTORY", "").split(":"))
+    if here == beside or any(here == os.path.realpath(Path(one, config.data_dir)) for one in state_directories):
+        return
+    has = f'the relative data-dir "{config.data_dir}"' if "data-dir" in config.sources else "no data-dir"
+    raise ConfigError(
+        f"{config.config_file} has {has}, so the node would start as a new, empty member in {here}, although that "
+        f"path means {beside} in the file's directory: set data-dir in the file to the absolute path of this member's "
+        "data, or give --data-dir"
+    )
 
 
 def _yaml_hint(text: str) -> str:

@@ -92,7 +92,9 @@ class ServeConfig:
     data_dir: str = option(
         "Member", "DIR", "./coord.data", parse.path,
         "Directory for the Raft log and the key-value store, created if missing. Never start a member on a copy of "
-        "another member's data directory.",
+        "another member's data directory. A relative path starts at the working directory. If a config file has a "
+        "relative data-dir, or none, a new member starts only in that file's directory, or in the StateDirectory= of "
+        "its systemd unit.",
     )  # fmt: skip
     listen_client_urls: tuple[Url, ...] = option(
         "Member", "URLS", str(CLIENT_URL_DEFAULT), parse_client_urls,

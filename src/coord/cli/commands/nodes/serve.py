@@ -18,6 +18,7 @@ from coord.cli.command import Command
 from coord.cli.flags import Flag, Parsed, bool_text, text_value
 from coord.cli.global_flags import Settings
 from coord.config import OPTIONS, ServeConfig, load, read_file
+from coord.config.load import check_place_of_new_member
 from coord.errors import ConfigError
 from coord.helpers.host_files import HostFiles
 from coord.helpers.printable import join_lines
@@ -70,6 +71,7 @@ def _serve(line: Parsed, settings: Settings) -> None:
         raise bad_arguments(f"coord serve takes no arguments, but got {' '.join(line.words)}")
     try:
         config = load_settings(line.given, os.environ)
+        check_place_of_new_member(config, os.environ)
     except ConfigError as error:
         raise CommandError(str(error), hint="Run 'coord serve --help' for all options.") from None
     # Allow reloading the config only from a regular file. It may also come from a pipe, which can be read only once.
