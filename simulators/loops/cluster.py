@@ -16,7 +16,7 @@ from attrs import define, field
 
 from coord import __version__
 from coord.codec import NULL, decode, encode
-from coord.errors import ApiError, OutcomeUnknown, no_leader
+from coord.errors import ApiError, OutcomeUnknown, PermissionDenied, no_leader
 from coord.mvcc.apply_result import ApplyResult
 from coord.mvcc.machine import StateMachine
 from coord.mvcc.slicing import run
@@ -111,6 +111,8 @@ class Cluster:
             return None
         if method == Method.MEMBER_LIST:  # after an answer with an old revision, a client checks for a rollback
             return [_MEMBER.to_wire()]
+        if method == Method.LOCKS:  # only real nodes list locks; a wait that has timed out then names no holder
+            raise PermissionDenied("etcdserver: permission denied")
         assert method == Method.LEASE_KEEP_ALIVE, method
         kept = [(lease, self.machine.lease_ttl(lease)) for lease in arguments[0]]
         self.lease_ends.update({lease: self.now() + ttl_s for lease, ttl_s in kept if ttl_s > 0})
