@@ -172,7 +172,7 @@ MUTANTS: Final = (
     ),
     _mutant(
         "take a party that has left for finished",
-        "a barrier hides no failure",
+        "barrier",
         ("coord.client.recipes.locks.barrier.party", "IF_PASSED if self._unreported(keys) > 0 else ", ""),
         setting="owners",
     ),
@@ -385,6 +385,7 @@ def hunt(seed: int, setting: str) -> SeedResult:
             drawn = recipe_sim.Plan.of(seed)
             if setting == "semaphores":
                 drawn.kinds = ("semaphore",)
+                drawn.programs = 4
             drawn.faults = OWNERS
             drawn.tracks = 3
             drawn.seconds = 20.0

@@ -18,7 +18,7 @@ from coord.client.recipes.locks.election.aio import Leadership
 from coord.client.recipes.session.aio import Session
 from coord.errors import CoordError, LockTimeout, LockUnreachable, OutcomeUnknown, OwnershipLost, SessionLost
 from coord.protocol.features import LEASE_HOLDERS
-from coord.testing.cluster import Cluster, State
+from coord.testing.cluster import Cluster
 from coord.types import LeaseId
 from simulators.programs.beliefs import PERMITS, Belief, Observer
 
@@ -112,10 +112,8 @@ class ProgramRun:
 
     def _permits(self) -> int:
         """Return the program's number of permits. Programs disagree, once all members record those numbers."""
-        cluster = self.cluster
-        is_recorded = cluster.in_state(State.UP) == cluster.names and all(
-            LEASE_HOLDERS.is_on(cluster.node(name).machine.version) for name in cluster.names
-        )
+        nodes = [member.node for member in self.cluster.members.values() if member.node is not None]
+        is_recorded = bool(nodes) and all(LEASE_HOLDERS.is_on(node.machine.version) for node in nodes)
         return PERMITS + 2 * (is_recorded and self.name != "p0")
 
     async def _serve_requests(self, client: Client) -> None:

@@ -161,7 +161,9 @@ def run_locks(seed: int, show: Callable[[str], None] | None = None) -> Report:
 async def _play(report: Report, trace: Trace) -> None:
     plan = report.plan
     randomness = random.Random(plan.seed)
-    async with open_cluster(3, seed=plan.seed, trace=trace, founds_newest=False, **plan.options) as cluster:
+    # Programs disagree about permits only if the cluster records them, which version 1 does not.
+    is_newest = plan.kinds == ("semaphore",)
+    async with open_cluster(3, seed=plan.seed, trace=trace, founds_newest=is_newest, **plan.options) as cluster:
         faults_end_at = trio.current_time() + plan.seconds
         observer = Observer(trace)
         uses = LockUses(
