@@ -8,8 +8,8 @@ import trio
 
 from coord import LockTaken
 from coord.mvcc.slicing import SliceBudget
+from coord.node.core.permits import as_granted
 from coord.node.locks import queue
-from coord.node.locks.permits import as_granted
 from coord.protocol.entries import encode_version
 from coord.protocol.features import NEWEST
 from coord.protocol.locks import LockWait

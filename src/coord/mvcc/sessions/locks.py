@@ -152,7 +152,7 @@ class Locks:
             return LockQueue(lock[0], "read_write", 1, contenders, min(readers or 1, len(contenders)), own)
         # The clients of a semaphore may disagree about its number of permits. Here each key is judged by its own
         # number, or by the highest of the others if it has none. S15: a compaction stores this result, so the rule must
-        # not change. `node/locks/permits.py` narrows it to the holders that a node really admits.
+        # not change. `node/core/permits.py` narrows it to the holders that a node really admits.
         permits = max(own.values(), default=0) or 1
         held = next((place for place, one in enumerate(contenders) if place >= (own[one.key] or permits)), len(own))
         kind = "semaphore" if permits > 1 else "election" if is_election else "lock"

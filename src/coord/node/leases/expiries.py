@@ -29,9 +29,9 @@ from coord.mvcc.sessions.locks import LockId, LockQueue, Locks
 from coord.mvcc.sessions.owners import owned_by
 from coord.mvcc.slicing import SliceBudget, run, slice_keys
 from coord.node.core.line_rates import LineRates
+from coord.node.core.permits import as_granted
 from coord.node.core.ports import Log
 from coord.node.leases.losses import Losses
-from coord.node.locks.permits import as_granted
 from coord.observe.event_spec import WITHOUT_LOCKS
 from coord.protocol.locks import contender_key, prefix_of
 from coord.types import Holder, program_of

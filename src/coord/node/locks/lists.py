@@ -22,9 +22,9 @@ from coord.mvcc.records import VALUE, decode_record
 from coord.mvcc.sessions.lock_rules import is_of_etcd_client, obstacles
 from coord.mvcc.sessions.locks import INSTANCES, Contender, LockQueue
 from coord.mvcc.slicing import SliceBudget, Steps, slice_keys
+from coord.node.core.permits import as_granted
 from coord.node.core.request import Request
 from coord.node.leases.lessor import Lessor
-from coord.node.locks.permits import as_granted
 from coord.node.locks.waits import LockWaits
 from coord.node.peers.leader_proxy import LeaderProxy
 from coord.node.reads.reader import Reader

@@ -20,8 +20,8 @@ from coord.mvcc.sessions.leases import LockNote
 from coord.mvcc.sessions.lock_rules import is_user_agent
 from coord.mvcc.sessions.locks import PARTIES
 from coord.mvcc.sessions.owners import Deletion, OwnedName, Victim
+from coord.node.core.permits import allowed_by
 from coord.node.leases.losses import Losses
-from coord.node.locks.permits import allowed_by
 from coord.protocol.intervals import Interval
 from coord.protocol.locks import IF_BROKEN, IF_PASSED, prefix_of
 from coord.protocol.ops import Op

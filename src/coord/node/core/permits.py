@@ -1,8 +1,8 @@
 """Works out who holds a semaphore whose users disagree about its permits, for listings and log lines. Pure.
 
-S25: a key holds a permit if fewer keys are ahead than it allows itself, and than any of those allows. `queue.py` grants
-permits by that rule. `Locks.queue` looks only at each key's own number, and has to stay so, because a compaction stores
-its result (S15).
+S25: a key holds a permit if fewer keys are ahead than it allows itself, and than any of those allows. `locks/queue.py`
+grants permits by that rule. `Locks.queue` looks only at each key's own number, and has to stay so, because a compaction
+stores its result (S15).
 """
 
 from __future__ import annotations
