@@ -13,6 +13,7 @@ from attrs import define, field
 from coord.client.connection.endpoints import parse_endpoints
 from coord.errors import Compacted
 from coord.limits import MIB
+from coord.tools.errors import CommandError
 from coord.tools.mirror import engine
 from coord.tools.mirror.changes import TxnLimits
 from coord.tools.mirror.checkpoint import CHECKPOINTS, Checkpoint
@@ -79,8 +80,19 @@ class InMemory(Cluster):
         self.largest_bytes = max(self.largest_bytes, size_bytes)
         if size_bytes > self.slow_bytes:
             raise MirrorError("no answer in time", is_transient=True)
-        kvs = [{"key": text(key), "value": text(value), "mod_revision": number} for key, (value, number) in page]
+        kvs = [
+            {"key": text(key), "value": text(value), "mod_revision": at, "create_revision": self._created(key, at)}
+            for key, (value, at) in page
+        ]
         return {"kvs": kvs, "more": len(page) < len(found)}
+
+    def _created(self, key: bytes, changed: int) -> int:
+        for revision in range(changed - 1, 0, -1):
+            if key in self.history[revision]:
+                if self.history[revision][key] is None:
+                    break
+                changed = revision
+        return changed
 
     @contextmanager
     def watch(self, prefix: bytes, since: int) -> Iterator[Stream]:
@@ -106,8 +118,20 @@ class InMemory(Cluster):
         return None
 
 
+def begun(source: InMemory, target: InMemory, *, is_replacing: bool = False) -> engine.Mirror:
+    """Return a mirror of all keys that has claimed the target's checkpoint."""
+    sides = source, target, KeyMapping(b"", b"")
+    mirror = engine.Mirror(*sides, TxnLimits(3, MIB), lambda _: None, "m", lambda _: None, is_replacing=is_replacing)
+    found = target.get(CHECKPOINTS)
+    mirror.begin(*((Checkpoint.from_value(found[0]), found[1]) if found else (Checkpoint(0, b"", "m"), 0)))
+    return mirror
+
+
 def try_compactions(randomness: random.Random) -> None:
-    """The target becomes equal, whenever the source compacts, and whenever the mirror is stopped."""
+    """The target becomes equal, whenever the source compacts, and whenever the mirror is stopped.
+
+    The mirror refuses only after a compaction or a write of somebody else, whose key only `--replace` deletes.
+    """
     source = InMemory.new("source")
     target = InMemory.new("target")
     calls_left = 0
@@ -126,17 +150,28 @@ def try_compactions(randomness: random.Random) -> None:
         if randomness.random() < writes / 3:
             source.compacted = max(source.compacted, source.newest - randomness.randrange(3))
 
+    def run(calls: int, writes: float, *, is_replacing: bool = False) -> None:
+        nonlocal calls_left
+        calls_left = calls
+        source.before = target.before = lambda: before_call(writes)
+        with suppress(Stopped):
+            begun(source, target, is_replacing=is_replacing).run()
+
     tick_s, engine.TICK_S = engine.TICK_S, 0.0  # type: ignore[misc]
     try:
-        for calls, writes in (*((randomness.randrange(30), 0.3) for _ in range(3)), (100, 0.0)):
-            calls_left, source.before = calls, lambda writes=writes: before_call(writes)  # type: ignore[misc]
-            mirror = engine.Mirror(
-                source, target, KeyMapping(b"", b""), TxnLimits(3, MIB), lambda _: None, "m", lambda _: None
-            )
-            found = target.get(CHECKPOINTS)
-            mirror.begin(*((Checkpoint.from_value(found[0]), found[1]) if found else (Checkpoint(0, b"", "m"), 0)))
-            with suppress(Stopped):
-                mirror.run()
+        for calls, writes in (*((randomness.randrange(60), randomness.choice((0.1, 0.3))) for _ in range(4)), (200, 0)):
+            if has_foreign := CHECKPOINTS in target.at() and randomness.random() < 0.1:
+                target.history.append({b"foreign": b""})
+            is_refused = False
+            try:
+                run(calls, writes)
+            except CommandError:
+                left = Checkpoint.from_value(target.at()[CHECKPOINTS][0])
+                assert has_foreign or source.compacted >= left.since, "the mirror has refused for no reason"
+                is_refused = True
+            assert has_foreign == (b"foreign" in target.values()), "the mirror has deleted somebody else's key"
+            if is_refused or has_foreign:
+                run(200, 0, is_replacing=True)
     finally:
         engine.TICK_S = tick_s  # type: ignore[misc]
     assert target.values() == source.values(), "the target is not as the source"

@@ -149,6 +149,12 @@ MUTANTS: Final = (
         ("coord.tools.mirror.engine", "kept=whole)", "kept=whole + 1 if whole < self.lag.newest else 0)"),
     ),
     _mutant(
+        "resume a mirror without verifying its target",
+        "etcd",
+        _MIRROR + "test_no_compaction_hides_a_delete",
+        ("coord.tools.mirror.verification", "        if found:\n", "        if False:\n"),
+    ),
+    _mutant(
         "let a page jump to its full size",
         "etcd",
         _MIRROR + "test_pages_stay_small_and_shrink_after_a_timeout",

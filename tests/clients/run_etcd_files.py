@@ -64,7 +64,7 @@ def move(tools: Tools, cluster: ProcessCluster) -> None:
             expected = state(tools, old)
             file = Path(directory) / "old.snapshot"
             tools.ask(old, f"snapshot save {file}", ROOT)
-            on_coord("import", str(file), f"--endpoints={cluster.endpoints}")
+            on_coord("import", str(file), "--insecure", f"--endpoints={cluster.endpoints}")
             on_coord("auth", "enable", f"--endpoints={cluster.endpoints}")
             imported = state(tools, cluster["n2"])
             compare("a running coord", without_revisions(expected), without_revisions(imported))

@@ -88,7 +88,7 @@ def outlast(program: str, ours: Side, directory: Path) -> None:
     )  # fmt: skip
     command = sys.executable, "-m", "coord"
     access = f"--source-cacert={files.ca}", f"--source-cert={root[0]}", f"--source-key={root[1]}"
-    importing = *command, "import", url, f"--endpoints={ours.cluster.endpoints}", *access
+    importing = *command, "import", url, f"--endpoints={ours.cluster.endpoints}", "--insecure", *access
     exporting = *command, "mirror", ours.cluster.endpoints, node.endpoint, "--prefix=back/", "--dest-user=job:pw"
     with closing(Cluster("etcd", parse_endpoints(node.endpoint), 10, 10, user="root", password="pw")) as etcd:
 
@@ -125,7 +125,7 @@ def outlast(program: str, ours: Side, directory: Path) -> None:
                 etcd.call("kv/deleterange", interval("coord/mirror/"))
             # No import, because it would leave users for the next test.
             tools.run(*command, "mirror", url, ours.cluster.endpoints, "--finish", "--replace", "--user=job:pw",
-                      *(flag.replace("source-", "") for flag in access))  # fmt: skip
+                      "--insecure", *(flag.replace("source-", "") for flag in access))  # fmt: skip
         finally:
             real.cleanup()
 

@@ -51,6 +51,8 @@ def test_the_page_moves_the_data_of_an_etcd_and_takes_it_back(shell: Shell) -> N
     shell.run("kill %1; wait")
     shutil.rmtree(shell.directory / "coord.data")
     shell.run(f"LOGIN=\n{serve.strip()} 2> node.log &\n{ready}")
+    assert "add --insecure" in shell.run(f"{bring.strip()} || true"), "that etcd had authentication"
+    shell.run("coord user add root:top && coord auth enable && export COORD_USER=root:top")
     would, done = shell.run(bring).split("would be written")
     assert "new, app/color\n" in would
     assert "The cluster now has 503 keys, 1 leases, 3 users, 1 roles." in done

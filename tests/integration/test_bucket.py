@@ -206,7 +206,7 @@ def test_files_of_etcd_go_through_a_bucket(store: S3Store, tmp_path: Path) -> No
     assert (tmp_path / "file").read_bytes() == real("3.5")
     with Server(tmp_path) as node:
         flags = f"--endpoints={node.endpoint}", "--command-timeout=60s"
-        until(lambda: "503 keys were written" in run("import", f"{ROOT}/etcd/in", *flags)[1], WAIT_S)
+        until(lambda: "503 keys were written" in run("import", f"{ROOT}/etcd/in", "--insecure", *flags)[1], WAIT_S)
         assert run("export", f"--etcd={ROOT}/etcd/out", *flags)[0] == 0
     assert "503 same" in run("snapshot", "diff", f"{ROOT}/etcd/in", f"{ROOT}/etcd/out")[1]
 

@@ -122,7 +122,7 @@ def test_a_snapshot_takes_no_key_from_another_owner(node: NodeProcess, tmp_path:
     file = written(tmp_path / "etcd.snapshot", real("3.5"))
     with coord.connect_sync(node.endpoint) as client:
         client.put("leased", b"", lease=(lease := client.lease_grant(600).id))
-        status, output = run(node, "import", str(file))
+        status, output = run(node, "import", str(file), "--insecure")
         assert (status, client.lease_time_to_live(lease, keys=True).keys) == (0, [b"leased"])
         assert output.startswith("502 keys were written, 0 already had the same value\nThe file has 503 keys")
 
@@ -151,14 +151,16 @@ def test_all_data_of_an_etcd_snapshot_is_imported(node: NodeProcess, tmp_path: P
         client.put("app/color", b"red")
         status, output = run(node, "import", str(cut))
         assert (status, f"{cut} is truncated: it ends at byte 50000 of 106496" in output) == (1, True)
-        status, output = run(node, "import", str(file), "--dry-run", "-w", "json")
+        status, output = run(node, "import", str(file))
+        assert (status, "add --insecure" in output) == (1, True), "that etcd had authentication"
+        status, output = run(node, "import", str(file), "--insecure", "--dry-run", "-w", "json")
         rows = {row["key"]: row["change"] for row in json.loads(output)["keys"]}
         assert (len(rows), rows["app/color"], rows["leased"], rows["alice"]) == (507, "changed", "new", "new user")
         assert len(list(client.range("", prefix=True))) == 1
-        status, output = run(node, "import", str(file))
+        status, output = run(node, "import", str(file), "--insecure")
         both = "503 keys, 1 leases, 3 users, 1 roles"
         assert (status, f"The file has {both}. The cluster now has {both}." in output) == (0, True)
-        assert "0 keys were written, 503 already had the same value" in run(node, "import", str(file))[1]
+        assert "0 keys were written, 503 already had the same value" in run(node, "import", str(file), "--insecure")[1]
         (lease,) = client.leases()
         answer = client.lease_time_to_live(lease, keys=True)
         assert (answer.granted_ttl_s, answer.keys) == (600, [b"leased"])

@@ -52,25 +52,32 @@ def move(etcd: Side, ours: Side) -> None:
     assert (status, b"permission denied" in error) == (1, True), "a missing right is told before the switch"
     assert b"--source-user with the role root" in error
     words.append("--source-user=root:first")
+    revision = ours.call("kv/range", key=text("x"))["header"]["revision"]
+    for line in (words, ["mirror", etcd.endpoint, ours.endpoint, "--user=root:first", "--replace"]):
+        status, _, error = run_here([*line, "--finish"], clean_environ(), b"")
+        assert (status, error.endswith(b"add --insecure\n")) == (1, True), error
+    assert ours.call("kv/range", key=text("x"))["header"]["revision"] == revision, "nothing was written"
+    words.append("--insecure")
     root = Side(etcd.cluster, etcd.call("auth/authenticate", name="root", password="first")["token"])
     command = [sys.executable, "-m", "coord", *words]
-    with subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE) as running:
+    with subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as running:
         try:
             until(lambda: "app/old" in ours.values(), TIMEOUT_S, "the first copy")
             root.delete("app/old")
             until(lambda: "app/old" not in ours.values(), TIMEOUT_S, "a change")
         finally:
             running.kill()
-        assert (
-            b"While coord has authentication disabled, any client can read the copied keys." in running.communicate()[1]
-        )
+    ours.put("theirs")
+    for line in (words, ["mirror", etcd.endpoint, ours.endpoint, "--user=root:first"]):  # no new mirror, so no flag
+        status, _, error = run_here([*line, "--finish"], clean_environ(), b"")
+        assert (status, b": 'theirs'\n" in error) == (1, True), error
+    ours.delete("theirs")
     root.put("app/last")
     root.call("auth/user/changepw", name="alice", password="second")
     status, output, error = run_here([*words, "--finish"], clean_environ(), b"")
     both = "2 keys, 2 leases, 2 users, 1 roles"
     assert (status, error) == (0, b""), error
     assert f"The source has {both}. The cluster now has {both}.\n" in output.decode(), output
-    assert b"coord auth enable" in output
     with coord.connect_sync(ours.endpoint, timeout=TIMEOUT_S) as client:
         assert [client.lease_time_to_live(lease, keys=True).keys for lease in leases] == [[b"app/leased"], []]
         assert sorted(client.leases()) == sorted(leases)

@@ -5,14 +5,16 @@ from __future__ import annotations
 import json
 import random
 import time
+from base64 import b64decode
 from collections.abc import Iterator
 from typing import Final
 
 import pytest
 
 from bench.launcher import until
+from coord.tools.mirror.checkpoint import Checkpoint
 
-from .mirrors import TIMEOUT_S, Two, emptied, mirror, run, sides, wait_equal
+from .mirrors import TIMEOUT_S, Two, emptied, mirror, run, sides, text, wait_equal
 from .processes import ProcessCluster
 
 pytestmark = pytest.mark.slow
@@ -61,11 +63,13 @@ def test_it_catches_up_after_a_pause_deletes_included(two: Two, is_compacted: bo
         source.put(key)
     with mirror(source, target):
         wait_equal(source, target)
-    source.delete("a/1")
     source.put("a/2", "new")
     source.put("a/4")
     if is_compacted:
+        source.put("a/1", "new")
         source.compact()
+    else:
+        source.delete("a/1")
     time.sleep(1)
     with mirror(source, target, "-w=jsonl") as again:
         wait_equal(source, target)
@@ -77,7 +81,7 @@ def test_it_catches_up_after_a_pause_deletes_included(two: Two, is_compacted: bo
     assert target.pairs()["a/3"]["version"] == "1", "what is equal is not written again"
 
 
-def test_a_delete_is_not_missed_when_history_is_compacted_to_it(two: Two) -> None:
+def test_a_delete_that_was_compacted_needs_replace(two: Two) -> None:
     source, target = two
     source.txn("gone", "stays")
     with mirror(source, target):
@@ -85,9 +89,40 @@ def test_a_delete_is_not_missed_when_history_is_compacted_to_it(two: Two) -> Non
     source.delete("gone")
     source.compact()
     source.put("later")
+    refused = run(source, target)
+    assert (refused.returncode, ": 'gone'\n" in refused.stderr) == (1, True), refused.stderr
+    assert f": coord export --endpoints={target.endpoint} > saved.jsonl " in refused.stderr
+    assert list(target.values()) == ["gone", "stays"]
+    with mirror(source, target, "--replace"):
+        wait_equal(source, target)
+
+
+def test_an_interrupted_copy_resumes_with_the_deletes_that_the_history_shows(two: Two) -> None:
+    source, target = two
+    source.put("a/old")
+    source.compact()
+    source.txn("a/gone", "a/stays")
+    flags = "--prefix=a/", "--dest-prefix=b/"
+    with mirror(source, target, *flags):
+        until(target.values, TIMEOUT_S, "the copy")
+    (stored,) = target.call("kv/range", key=text("coord/mirror/b/"))["kvs"]
+    target.put("coord/mirror/b/", Checkpoint.from_value(b64decode(stored["value"])).at(0).to_value().decode())
+    source.delete("a/gone")
+    assert run(source, target, *flags, "--finish").returncode == 0
+    assert list(target.values()) == ["b/old", "b/stays"]
+
+
+def test_a_copy_that_has_ended_with_its_copied_lease_is_restored(two: Two) -> None:
+    source, target = two
+    lease = source.call("lease/grant", TTL="600")["ID"]
+    source.put("leased", lease=lease)
     with mirror(source, target):
-        until(lambda: "later" in target.values(), TIMEOUT_S, "the copy of the last key")
-        assert list(target.values()) == ["later", "stays"]
+        wait_equal(source, target)
+    target.call("lease/grant", ID=lease, TTL="600")  # as after a cutover that was interrupted
+    target.put("leased", lease=lease)
+    target.call("lease/revoke", ID=lease)
+    with mirror(source, target):
+        wait_equal(source, target)
 
 
 @pytest.mark.nightly
@@ -212,7 +247,8 @@ def test_keys_of_others_are_not_touched(two: Two) -> None:
     refused = run(source, target)
     assert refused.returncode == 1
     why = "already exist: no mirror wrote them, or the mirror was ended with --finish"
-    assert f"the target's keys with the prefix '' {why}\n--replace overwrites them with" in refused.stderr
+    assert f"the target's keys with the prefix '' {why}\n" in refused.stderr
+    assert "once by hand with --replace" in refused.stderr
     assert "first save a backup of the target" in refused.stderr
     assert "To keep them, use 'coord mirror' with --prefix or --dest-prefix" in refused.stderr
     assert target.values() == {"a/foreign": "x"}

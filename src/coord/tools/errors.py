@@ -62,6 +62,16 @@ def bad_arguments(text: str, hint: str = "") -> CommandError:
     return CommandError(text, status=EXIT_ARGUMENTS, hint=hint)
 
 
+def unprotected_copy() -> CommandError:
+    """Return the error for an import or a mirror from a source with authentication into a cluster without it."""
+    return CommandError(
+        "the source has authentication enabled, but the target does not, so anybody could read and change the copied "
+        "keys: nothing was written",
+        hint="in the target, first run 'coord user add root' and 'coord auth enable', and then repeat this command "
+        "with a login for the target. To copy the keys without that protection, add --insecure",
+    )
+
+
 LOGIN_FROM_ENVIRONMENT: Final = " or COORD_USER, or set COORD_PROFILE to a profile file"
 """Ends the hint for `Kind.NO_LOGIN`. A mirror removes it for a cluster whose flags have a prefix, because these
 variables do not apply to that cluster."""

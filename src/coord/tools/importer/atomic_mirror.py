@@ -69,14 +69,15 @@ class AtomicMirror(Mirror):
         began_at = checkpoint.began_at if revision else self.target.revision(self.mapping.target)
         with batch_errors():
             self.spared = self.spared_until(began_at)
-        if self.spared.markers:
-            checkpoint = evolve(checkpoint, began_at=began_at)
-        elif checkpoint.began_at:
+        super().begin(evolve(checkpoint, began_at=began_at) if self.spared.markers else checkpoint, revision)
+
+    def _adopt(self, checkpoint: Checkpoint, revision: int) -> None:
+        if checkpoint.began_at and not self.spared.markers:
             # Earlier runs of this import skipped the keys of the target's own work queues and scheduled jobs, but this
             # run has none to protect. Reset the recorded position, because only a full comparison of both clusters will
             # find the skipped keys.
-            checkpoint = evolve(checkpoint, began_at=0, revision=0, part=0)
-        super().begin(checkpoint, revision)
+            checkpoint = evolve(checkpoint.at(0), began_at=0)
+        super()._adopt(checkpoint, revision)
 
     def skips(self, key: bytes) -> bool:
         """Return True for keys that the mirror ignores, including those of the target's protected queues and jobs."""

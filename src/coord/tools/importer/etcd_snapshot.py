@@ -11,7 +11,7 @@ from coord.client.sync.client import BlockingClient
 from coord.etcd.files.bolt_reader import open_bolt
 from coord.etcd.files.from_etcd import EtcdView, live_keys
 from coord.mvcc.auth.rows import StoredAuth
-from coord.tools.errors import EXIT_INPUT, CommandError
+from coord.tools.errors import EXIT_INPUT, CommandError, unprotected_copy
 from coord.tools.importer.batch import batch
 from coord.tools.importer.keys import ImportResult, LeaseGranter, count, existing_keys, import_keys
 from coord.tools.importer.users import import_users
@@ -23,6 +23,8 @@ def import_etcd(
     connect: Callable[[], AbstractContextManager[BlockingClient]],
     is_dry_run: bool,
     spared_in: Callable[[BlockingClient], Catalog],
+    *,
+    is_insecure: bool,
 ) -> ImportResult:
     """Import the keys, leases, users and roles of an etcd snapshot. The file is checked before anything is written."""
     bolt = open_bolt(file, name)
@@ -37,6 +39,7 @@ def import_etcd(
     auth = view.auth()
     leases = dict(view.leases())
     with connect() as client:
+        check_protected(client, auth, is_insecure=is_insecure)
         with batch(client) as changes:
             missing = LeaseGranter(changes, leases.__getitem__, set(client.leases() if leases else ()))
             spared = spared_in(client)
@@ -52,7 +55,6 @@ def import_etcd(
                 f"{result.notes[-1]} Leases have expired, or another client is deleting data during the import: "
                 "import again"
             )
-        warn_if_auth_disabled(client, result, auth)
     return result
 
 
@@ -77,9 +79,7 @@ def compare_counts(
     return all(here[what] >= number for what, number in wanted.items())
 
 
-def warn_if_auth_disabled(client: BlockingClient, result: ImportResult, auth: StoredAuth) -> None:
-    """Add a warning to `result` if authentication is enabled in the source etcd, but not in the target cluster."""
-    if auth.is_enabled and not client.auth_status().enabled:
-        result.notes.append(
-            "Authentication is enabled in the etcd that you imported from. To enable it here: coord auth enable"
-        )
+def check_protected(client: BlockingClient, auth: StoredAuth, *, is_insecure: bool) -> None:
+    """Raise `CommandError` if the source etcd has authentication and the cluster does not, unless `is_insecure`."""
+    if auth.is_enabled and not is_insecure and not client.auth_status().enabled:
+        raise unprotected_copy()

@@ -11,7 +11,7 @@ from coord.etcd.files.from_etcd import EtcdView
 from coord.mvcc.auth.rows import StoredAuth
 from coord.tools.errors import CommandError, file_errors
 from coord.tools.importer.atomic_mirror import AtomicMirror, BatchFailed
-from coord.tools.importer.etcd_snapshot import compare_counts, warn_if_auth_disabled
+from coord.tools.importer.etcd_snapshot import compare_counts
 from coord.tools.importer.keys import ImportResult, LeaseGranter
 from coord.tools.importer.users import import_users
 from coord.tools.mirror.cutover import finish, leased, locks_left_alone, ttl_s_of
@@ -70,7 +70,6 @@ def cut_over(mirror: AtomicMirror, auth: StoredAuth) -> tuple[int, ImportResult]
     result.notes += locks_left_alone(mirror)
     if not compare_counts(mirror.client, result, "source", ended.keys, ended.leases, auth):
         result.notes.append("Leases have expired since the import, or another client has deleted data in this cluster.")
-    warn_if_auth_disabled(mirror.client, result, auth)
     result.notes.append("The import is complete. Start your programs with the endpoints of coord.")
     return ended.revision, result
 

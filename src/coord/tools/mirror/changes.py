@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from typing import Final
+from typing import Any, Final, NamedTuple, TypeVar
 
 from attrs import define, field, frozen
 
@@ -14,6 +14,17 @@ Pair = tuple[bytes, bytes, int]
 """A key, its value and its lease."""
 CHANGE_BYTES: Final = 32
 """The estimated overhead of one change in a request, in addition to its key and value."""
+_Row = TypeVar("_Row", bound=tuple[Any, ...])
+
+
+class Record(NamedTuple):
+    """A key as a cluster stores it, with the revisions at which it was created and last changed."""
+
+    key: bytes
+    value: bytes
+    lease: int
+    created: int
+    changed: int
 
 
 @frozen
@@ -177,7 +188,7 @@ def differences(
     key is not created if `is_owners` says that its lease is alive in the target. Such keys are added to `left_alone` if
     the two sides differ.
     """
-    for one, pair in _by_key(wanted, found):
+    for one, pair in by_key(wanted, found):
         if pair is not None and is_named_after(pair[0], pair[2]):
             if one != pair:
                 left_alone.append(pair[0])
@@ -189,7 +200,8 @@ def differences(
             yield Change(*one[:2])
 
 
-def _by_key(wanted: Iterable[Pair], found: Iterable[Pair]) -> Iterator[tuple[Pair | None, Pair | None]]:
+def by_key(wanted: Iterable[_Row], found: Iterable[_Row]) -> Iterator[tuple[_Row | None, _Row | None]]:
+    """Join two streams of rows that are sorted by their first item, the key. A stream that lacks a key gives None."""
     rest = iter(found)
     pair = next(rest, None)
     for one in wanted:

@@ -16,7 +16,7 @@ class Checkpoint:
     """A mirror's position, which is written to the target in the same transaction as the copied changes.
 
     The target has all changes up to the source's `revision`. If `part` is not 0, it has only the first `part` changes
-    of that revision. Revision 0 means that all keys of both sides must be compared.
+    of that revision. Revision 0 means that a full copy is under way, so that the target equals no revision.
     """
 
     cluster: int

@@ -72,7 +72,7 @@ def leased(mirror: Mirror) -> Iterator[Pair]:
     """
     contenders: list[tuple[int, Pair]] = []
     # Fetch the values too, because etcd 3.7 omits the leases from a keys-only response.
-    for (key, value, lease), created in mirror.source.dated_pairs(mirror.mapping.source, mirror.checkpoint.revision):
+    for key, value, lease, created, _ in mirror.source.records(mirror.mapping.source, mirror.checkpoint.revision):
         if not lease or mirror.skips(key):
             continue
         pair = mirror.mapping.target_key(key), value, lease

@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from typing import Any, Final, NoReturn
 
-from attrs import define, evolve, field
+from attrs import define, evolve, field, frozen
 
 from coord.errors import Compacted, ResourceExhausted
 from coord.protocol.locks import is_named_after
@@ -19,6 +19,7 @@ from coord.tools.mirror.checkpoint import Checkpoint, Lag
 from coord.tools.mirror.json_client import Cluster, Json, MirrorError, Stream, WatchIdle, text
 from coord.tools.mirror.key_filter import KeyMapping, is_skipped
 from coord.tools.mirror.retries import FAILURES_MAX, Result, Retries
+from coord.tools.mirror.verification import TargetCompacted, Verification, refusal, replace_advice
 
 TICK_S: Final = 1.0
 """How often the source's revision is polled. If the watch delivers nothing for this long, the target is taken to be up
@@ -29,6 +30,17 @@ RETRY_PAUSE_S: Final = 1.0
 
 class CheckpointConflict(Exception):
     """The checkpoint in the target was changed, by another mirror or by our own write whose response was lost."""
+
+
+@frozen
+class _Clearance:
+    """What a full copy may do, according to a verification."""
+
+    target_revision: float
+    """The copy may change the keys that nobody has written in the target after this revision."""
+    revision: int = 0
+    """The source's revision that must be copied before the mirror can follow the watch. If this is 0, no copy is
+    needed, and any revision may be copied."""
 
 
 @define(eq=False)
@@ -47,6 +59,8 @@ class Mirror:
     `importer.batch.resolve_batch`."""
     owner: str
     on_progress: Callable[[str], None]
+    is_replacing: bool = field(default=False, kw_only=True)
+    """Whether the first full copy may overwrite and delete any key of the target, as with `--replace`."""
     lag: Lag = field(init=False, factory=lambda: Lag(time.monotonic(), 0))
     written: int = 0
     """How many changes this process has written."""
@@ -58,25 +72,51 @@ class Mirror:
     _checkpoint_revision: int = 0
     """The mod revision of the checkpoint key in the target. Each write checks that it has not changed."""
     retries: Retries = field(init=False)
+    _clearance: _Clearance | None = field(init=False, default=None)
+    """The result of the verification at the start. It holds only until the first attempt to copy or to follow."""
+    _is_copy_due: bool = field(init=False, default=False)
 
     def __attrs_post_init__(self) -> None:
         self.retries = Retries(self.on_progress, RETRY_PAUSE_S)
 
     def begin(self, checkpoint: Checkpoint, revision: int) -> None:
-        """Claim the checkpoint for this process, taking over from any earlier mirror.
+        """Verify the target, and then claim the checkpoint for this process, taking over from any earlier mirror.
 
-        `revision` is the mod revision of the checkpoint key in the target, or 0 if there is no checkpoint yet.
+        `revision` is the mod revision of the checkpoint key in the target, or 0 if there is no checkpoint yet. A
+        refusal must come before the claim. Otherwise the next start would take the changes of others for older than the
+        checkpoint, and overwrite them.
         """
-        self.checkpoint = evolve(checkpoint, owner=self.owner)
-        self._checkpoint_revision = revision
+        self._adopt(checkpoint, revision)
         behind_s = max(time.time() - checkpoint.synced_at_s, 0) if checkpoint.synced_at_s else 0
-        self.lag = Lag(time.monotonic() - behind_s, checkpoint.revision)
-        try:
-            self.write((), self.checkpoint)
-        except CheckpointConflict:
-            self.resume()
-        if self.checkpoint.batch:
-            self.resume()
+        self.lag = Lag(time.monotonic() - behind_s, self.checkpoint.revision)
+        # A new mirror has found the target empty, so it may change no key that appears there.
+        self._clearance = self._verify(self._catch_up) if revision and not self.is_replacing else _Clearance(0)
+        self._is_copy_due = bool(self._clearance.revision)
+        while True:
+            try:
+                self.write((), evolve(self.checkpoint, owner=self.owner, batch=0))
+                return
+            except CheckpointConflict:
+                self._clearance = None
+                self._catch_up()
+
+    def _adopt(self, checkpoint: Checkpoint, revision: int) -> None:
+        """Start from an earlier mirror's checkpoint, which was written at the target's `revision`."""
+        self.checkpoint = checkpoint.at(0) if self.is_replacing else checkpoint
+        self._checkpoint_revision = revision
+
+    def _catch_up(self) -> None:
+        """Read the checkpoint again before the claim, because the earlier mirror may still be running."""
+        resolved = 0
+        while True:
+            checkpoint, revision = self._stored_checkpoint(self.checkpoint.owner, self.owner)
+            if checkpoint.batch == resolved or not checkpoint.batch:
+                break
+            self.resolve_batch(resolved := checkpoint.batch)
+        if self.is_replacing:
+            self._checkpoint_revision = revision
+        elif revision != self._checkpoint_revision:
+            self._adopt(checkpoint, revision)
 
     def skips(self, key: bytes) -> bool:
         """Return True for a key that is neither copied, nor compared or deleted in the target."""
@@ -121,28 +161,39 @@ class Mirror:
             self.checkpoint = evolve(self.checkpoint, batch=0)
 
     def _read_checkpoint(self) -> None:
+        self.checkpoint, self._checkpoint_revision = self._stored_checkpoint(self.owner)
+
+    def _stored_checkpoint(self, *owners: str) -> tuple[Checkpoint, int]:
         found = self.target.get(self.mapping.checkpoint_key)
-        if found is None or (checkpoint := Checkpoint.from_value(found[0])).owner != self.owner:
+        if found is None or (checkpoint := Checkpoint.from_value(found[0])).owner not in owners:
             raise CommandError(
                 "another mirror has taken over these keys, or the key that records this mirror's progress was deleted "
                 "from the target, so this mirror has stopped"
             )
-        self.checkpoint = checkpoint
-        self._checkpoint_revision = found[1]
+        return checkpoint, found[1]
+
+    def _check_checkpoint(self) -> None:
+        found = self.target.get(self.mapping.checkpoint_key)
+        if found is None or found[1] != self._checkpoint_revision:
+            raise CheckpointConflict
 
     def _sync(self) -> NoReturn:
         while True:
-            if not self.checkpoint.revision:
+            if self._is_copy_due or not self.checkpoint.revision:
+                if self.checkpoint.revision:
+                    self.on_progress("")
                 self.compare()
                 self.retries.served()
+            self._clearance = None
             self._source_revision()
             try:
                 with suppress(WatchIdle), self.source.watch(self.mapping.source, self.checkpoint.since) as stream:
                     self._follow(stream)
             except Compacted:
-                # The source has compacted revisions that the target lacks. Only a full comparison can find the keys
-                # deleted in them, so reset the checkpoint.
-                self.checkpoint = self.checkpoint.at(0)
+                # The source has compacted revisions that the target lacks. Only a full comparison can find what has
+                # changed in them.
+                self.lag.observe(self._source_revision(), time.monotonic())
+                self._is_copy_due = True
 
     def _source_revision(self) -> int:
         """Return the source's current revision.
@@ -156,30 +207,56 @@ class Mirror:
             why = f"went back from revision {self.checkpoint.revision} to {revision}"
         else:
             return revision
-        hint = (
-            "the target may have the only copy of keys that the source has lost, so first save a backup of the target. "
-            "If the source is right, run with --replace, which overwrites the target's keys under the mirrored prefix "
-            "with those of the source, and deletes the other keys under that prefix"
-        )
-        raise CommandError(f"the source {why}", hint=hint)
+        raise CommandError(f"the source {why}", hint=replace_advice(self.target, self.mapping))
 
     # ---- full comparison
 
-    def compare(self) -> int:
-        """Compare all keys, and make the target equal to the source's current state. Return the number of changes."""
+    def _verify(self, read_checkpoint: Callable[[], None]) -> _Clearance:
+        """Raise `CommandError` if a full copy could destroy data that exists only in the target."""
         while True:
+            at = self.target.revision(self.mapping.checkpoint_key)
+            read_checkpoint()
+            # The checkpoint was read later than `at`, and may be newer. It describes the target at the later of both.
+            at = max(at, self._checkpoint_revision)
             revision = self._source_revision()
             self.lag.observe(revision, time.monotonic())
+            verification = Verification(
+                self.source, self.target, self.mapping, self.skips, self.checkpoint, self._checkpoint_revision, at
+            )
+            with suppress(Compacted, TargetCompacted):
+                if self.checkpoint.revision:
+                    with suppress(Compacted):
+                        verification.check_equal()
+                        return _Clearance(at, revision if verification.has_lease_effects else 0)
+                verification.check_harmless(revision)
+                return _Clearance(at, revision)
+
+    def _take_clearance(self) -> _Clearance:
+        # A checkpoint with a revision shows that the copy for `--replace` is complete, even if its answer was lost.
+        self.is_replacing &= not self.checkpoint.revision
+        clearance, self._clearance = self._clearance, None
+        return _Clearance(math.inf) if self.is_replacing else clearance or self._verify(self.resume)
+
+    def compare(self) -> int:
+        """Compare all keys, and make the target equal to the source's current state. Return the number of changes.
+
+        Raises `CommandError` instead if that could destroy data that exists only in the target.
+        """
+        while True:
+            clearance = self._take_clearance()
+            revision = clearance.revision or self._source_revision()
+            if not clearance.revision:
+                self.lag.observe(revision, time.monotonic())
             before = self.written
             self.keys = 0
             self.left_alone.clear()
             try:
-                changes = differences(
-                    self._source_pairs(revision), self._target_pairs(), self.is_owners, self.left_alone
-                )
+                found = self._target_pairs(clearance)
+                changes = differences(self._source_pairs(revision), found, self.is_owners, self.left_alone)
                 self._write_all(changes, revision)
             except Compacted:
                 continue
+            self._is_copy_due = False
             self.lag.reached(revision)
             return self.written - before
 
@@ -200,10 +277,16 @@ class Mirror:
                 self.keys += 1
                 yield self.mapping.target_key(key), value, lease
 
-    def _target_pairs(self) -> Iterator[Pair]:
-        # Do not pin the read to one revision, which could be compacted meanwhile. That is safe because nobody else
-        # writes these keys in the target.
-        return (pair for pair in self.target.pairs(self.mapping.target) if not self.skips(pair[0]))
+    def _target_pairs(self, clearance: _Clearance) -> Iterator[Pair]:
+        # Read the newest keys, to notice what others have written since the verification. The copy's own writes never
+        # show up here, because they are all behind the page that is being read.
+        for key, value, lease, _, changed in self.target.records(self.mapping.target):
+            if self.skips(key):
+                continue
+            if changed > clearance.target_revision and not is_named_after(key, lease):
+                self._check_checkpoint()  # the writer may be a mirror that has taken over, or an earlier attempt
+                raise refusal("somebody else has just written this key of the target", [key], self.target, self.mapping)
+            yield key, value, lease
 
     # ---- following the watch
 
@@ -231,10 +314,7 @@ class Mirror:
             if (now_s := time.monotonic()) - polled_at_s >= TICK_S:
                 polled_at_s = now_s
                 self.lag.observe(self._source_revision(), now_s)
-                if (found := self.target.get(self.mapping.checkpoint_key)) is None or found[
-                    1
-                ] != self._checkpoint_revision:
-                    raise CheckpointConflict
+                self._check_checkpoint()
                 self.on_progress("")
 
     def _handle_message(self, message: Json, reassembler: Reassembler, backlog: Backlog) -> None:

@@ -27,7 +27,7 @@ from coord.client.core.retry import TRANSIENT_LIMITS
 from coord.errors import ApiError, Code, Compacted, Kind, ResourceExhausted, kind_of
 from coord.limits import MIB
 from coord.tools.errors import LOGIN_FROM_ENVIRONMENT, CommandError, describe_error
-from coord.tools.mirror.changes import Pair
+from coord.tools.mirror.changes import Pair, Record
 from coord.transport.tls.context import Tls
 from coord.transport.tls.socket import explain as tls_reason
 from coord.types import prefix_end
@@ -198,29 +198,49 @@ class Cluster:
             return True
         return tuple(map(int, re.findall(r"[0-9]+", release))) < _KEEPS_DELETES
 
-    def get(self, key: bytes) -> tuple[bytes, int] | None:
+    def has_auth(self) -> bool:
+        """Return True if authentication is enabled. Call this only after the cluster has served a request."""
+        if self.user:
+            return bool(self._token)
+        if self.tls is None or not self.tls.cert_file:
+            return False
+        # The certificate may have served as the login.
+        try:
+            return bool(self.call("auth/status", {}).get("enabled"))
+        except MirrorError as error:
+            if error.is_transient:
+                raise
+        # etcd 3.4 lacks that call, and later ones allow it only to root. But all say why they refuse a login.
+        try:
+            self.call("auth/authenticate", {})
+        except MirrorError as error:
+            if error.is_transient:
+                raise
+            return error.kind is not Kind.AUTH_DISABLED
+        return True
+
+    def get(self, key: bytes, revision: int = 0) -> tuple[bytes, int] | None:
         """Return a key's value and the revision of its last change, or None."""
-        for pair in self.call("kv/range", {"key": text(key)}).get("kvs", ()):
+        for pair in self.call("kv/range", {"key": text(key), "revision": str(revision)}).get("kvs", ()):
             return b64decode(pair.get("value", "")), int(pair["mod_revision"])
         return None
 
     def pairs(self, prefix: bytes, revision: int = 0, *, keys_only: bool = False) -> Iterator[Pair]:
         """Yield the pairs with a prefix in the order of their keys, page by page."""
-        return (pair for pair, _ in self.dated_pairs(prefix, revision, keys_only=keys_only))
+        return (one[:3] for one in self.records(prefix, revision, keys_only=keys_only))
 
-    def dated_pairs(self, prefix: bytes, revision: int = 0, *, keys_only: bool = False) -> Iterator[tuple[Pair, int]]:
-        """Yield each (key, value, lease) under `prefix` in key order, together with its create revision."""
+    def records(self, prefix: bytes, revision: int = 0, *, keys_only: bool = False) -> Iterator[Record]:
+        """Yield the same as `pairs`, together with the revisions of each key."""
         asked: Json = {**interval(prefix), "revision": str(revision), "keys_only": keys_only}
         size = PageSize()
         while True:
             answer = self._page(prefix, asked, size)
-            kvs = answer.get("kvs", ())
-            pairs = [_pair(one) for one in kvs]
-            yield from zip(pairs, (int(one.get("create_revision", 0)) for one in kvs), strict=True)
+            records = [_record(one) for one in answer.get("kvs", ())]
+            yield from records
             if not answer.get("more"):
                 return
-            asked["key"] = text(pairs[-1][0] + b"\0")
-            size.adapt(sum(len(key) + len(value) for key, value, _ in pairs))
+            asked["key"] = text(records[-1].key + b"\0")
+            size.adapt(sum(len(one.key) + len(one.value) for one in records))
 
     def _page(self, prefix: bytes, asked: Json, size: PageSize) -> Json:
         """Read one page of a range, retrying with fewer keys if it is too large or fails."""
@@ -526,8 +546,9 @@ def _body(response: HTTPResponse, bytes_max: int) -> bytes:
     return bytes(data)
 
 
-def _pair(wire: Json) -> Pair:
-    return b64decode(wire["key"]), b64decode(wire.get("value", "")), int(wire.get("lease", 0))
+def _record(wire: Json) -> Record:
+    lease, created, changed = (int(wire.get(name, 0)) for name in ("lease", "create_revision", "mod_revision"))
+    return Record(b64decode(wire["key"]), b64decode(wire.get("value", "")), lease, created, changed)
 
 
 def _error(wire: Json) -> ApiError:

@@ -1,4 +1,4 @@
-"""Checks before a mirror starts: its checkpoint, keys of other writers in the target, and loops."""
+"""Checks before a mirror starts: its checkpoint, keys of other writers in the target, authentication, and loops."""
 
 from __future__ import annotations
 
@@ -7,10 +7,11 @@ from collections.abc import Iterator
 from attrs import evolve
 
 from coord.helpers.shell import for_shell
-from coord.tools.errors import CommandError
+from coord.tools.errors import CommandError, unprotected_copy
 from coord.tools.mirror.checkpoint import CHECKPOINTS, Checkpoint
 from coord.tools.mirror.json_client import Cluster, MirrorError, text
 from coord.tools.mirror.key_filter import KeyMapping, is_skipped, overlap, shown
+from coord.tools.mirror.verification import replace_advice
 
 _PROBES = CHECKPOINTS + b"\0"
 _PROBE_TTL_S = 60
@@ -19,47 +20,50 @@ takes, and only matters if the command is killed."""
 
 
 def starting_checkpoint(
-    source: Cluster, target: Cluster, mapping: KeyMapping, owner: str, *, is_replacing: bool
+    source: Cluster, target: Cluster, mapping: KeyMapping, owner: str, *, is_replacing: bool, is_insecure: bool = False
 ) -> tuple[Checkpoint, int]:
     """Return the checkpoint to start from, and the mod revision of its key in the target (0 for a new mirror).
 
-    Raises `CommandError` if the target's keys were written by somebody else, or if mirrors would form a loop.
+    Raises `CommandError` if the target's keys were written by somebody else, if mirrors would form a loop, or if a
+    new mirror would copy protected keys into an open cluster, unless it `is_insecure`.
     """
     revision = source.revision(mapping.source)
     found = target.get(mapping.checkpoint_key)
+    new = Checkpoint(source.id, mapping.source, owner)
+    checkpoint = new if found is None else Checkpoint.from_value(found[0])
+    is_known = found is not None and (checkpoint.cluster, checkpoint.prefix) == (new.cluster, new.prefix)
+    # This comes first, because the check for loops may write to the target.
+    if not is_known and not is_insecure and source.has_auth() and not target.has_auth():
+        raise unprotected_copy()
     _check_loops(source, target, mapping, owner)
     _check_others(target, mapping)
-    new = Checkpoint(source.id, mapping.source, owner)
     if found is None:
         if not is_replacing:
             _check_empty(target, mapping)
         return new, 0
-    checkpoint = Checkpoint.from_value(found[0])
-    if (checkpoint.cluster, checkpoint.prefix) == (new.cluster, new.prefix) and checkpoint.revision <= revision:
+    if is_known and checkpoint.revision <= revision:
         return checkpoint, found[1]
     if is_replacing:
-        return evolve(new, began_at=checkpoint.began_at), found[1]
+        return evolve(new, owner=checkpoint.owner, began_at=checkpoint.began_at), found[1]
     if checkpoint.cluster != new.cluster:
         why = f"were mirrored from another cluster, with the id {checkpoint.cluster:x}"
     elif checkpoint.prefix != new.prefix:
         why = f"were mirrored from another prefix, {shown(checkpoint.prefix)}"
     else:
         why = f"are newer than the source, which went back from revision {checkpoint.revision} to {revision}"
-    raise _foreign(mapping, why)
+    raise _foreign(target, mapping, why)
 
 
-def _foreign(mapping: KeyMapping, why: str) -> CommandError:
+def _foreign(target: Cluster, mapping: KeyMapping, why: str) -> CommandError:
     return CommandError(
         f"the target's keys with the prefix {shown(mapping.target)} {why}",
-        hint="--replace overwrites them with the source's keys, and deletes those that the source does not have. "
-        "The target's keys may be the only copy, so first save a backup of the target. "
-        "To keep them, use 'coord mirror' with --prefix or --dest-prefix",
+        hint=f"{replace_advice(target, mapping)}. To keep them, use 'coord mirror' with --prefix or --dest-prefix",
     )
 
 
 def _check_empty(target: Cluster, mapping: KeyMapping) -> None:
     if any(not is_skipped(key) for key, _, _ in target.pairs(mapping.target, keys_only=True)):
-        raise _foreign(mapping, "already exist: no mirror wrote them, or the mirror was ended with --finish")
+        raise _foreign(target, mapping, "already exist: no mirror wrote them, or the mirror was ended with --finish")
 
 
 def _check_others(target: Cluster, mapping: KeyMapping) -> None:

@@ -103,19 +103,21 @@ def started_mirror(
 ) -> Iterator[Kind]:
     """Create a mirror, let it take over the checkpoint of any earlier run, and yield it.
 
-    `line` supplies the flags `--replace` and `--interval`.
+    `line` supplies the flags `--replace`, `--insecure` and `--interval`.
     """
     owner = secrets.token_hex(8)
     progress = _Progress(printer, line.seconds("interval"))
     mirror = make(owner, progress.update)
     progress.mirror = mirror
+    mirror.is_replacing = line.on("replace")
 
     def begin() -> None:
         found = mirror.target.get(mirror.mapping.checkpoint_key)
         if found and (lease := Checkpoint.from_value(found[0]).batch):
             mirror.resolve_batch(lease)
+        sides = mirror.source, mirror.target, mirror.mapping
         mirror.begin(
-            *starting_checkpoint(mirror.source, mirror.target, mirror.mapping, owner, is_replacing=line.on("replace"))
+            *starting_checkpoint(*sides, owner, is_replacing=mirror.is_replacing, is_insecure=line.on("insecure"))
         )
 
     try:
@@ -217,9 +219,12 @@ mirror = Command(
     or etcd.
 
     After a restart, the mirror resumes where it stopped, and misses no deletes. It keeps its checkpoint in the target,
-    in a key below 'coord/mirror/'. No other client may write the copied keys in the target. Leases are not copied while
-    it runs: the copy of a leased key is deleted when the source deletes that key. Global flags such as --user and
-    --cacert apply to the source.
+    in a key below 'coord/mirror/'. Leases are not copied while it runs: the copy of a leased key is deleted when the
+    source deletes that key. Global flags such as --user and --cacert apply to the source.
+
+    At each start, the mirror verifies that the target is as it left it. Otherwise it stops, and names the keys. If the
+    source has compacted the changes that the mirror needs, it stops rather than delete a key, or undo a change that was
+    made in the target after the mirror's last write.
 
     To switch to the target, stop the programs that write to the source, and run this with --finish. That compares both
     clusters, copies the leases, and exits.
@@ -236,9 +241,10 @@ mirror = Command(
         ),
         Flag(
             "replace",
-            "Mirror even if the target already has keys under the prefix. They are overwritten, or deleted if the "
-            "source does not have them.",
+            "At the start, compare all keys under the prefix, overwrite those that differ in the target, and delete "
+            "those that the source does not have. Use this once by hand, not in a service.",
         ),
+        Flag("insecure", "Start a new mirror from a source with authentication even if the target has none."),
         Flag("finish", "Copy the remaining changes and the leases, compare both clusters, and end the mirror."),
         Flag(
             "interval", "How often to print the mirror's progress while it changes.", 10.0, duration_value, "DURATION"

@@ -15,9 +15,9 @@ from coord.cli.output.printer import Report
 from coord.cli.stdio import show, show_message
 from coord.client.connection.name import client_name
 from coord.limits import MAX_TXN_OPS_DEFAULT, MIB
-from coord.mvcc.auth.rows import StoredAuth
 from coord.tools.errors import bad_arguments
 from coord.tools.importer.atomic_mirror import AtomicMirror
+from coord.tools.importer.etcd_snapshot import check_protected
 from coord.tools.importer.running_etcd import call_as_root, cut_over, read_auth
 from coord.tools.mirror.changes import TxnLimits
 from coord.tools.mirror.engine import RETRY_PAUSE_S
@@ -44,6 +44,7 @@ def import_running(line: Parsed, settings: Settings) -> None:
         auth = read_auth(source, Retries(lambda error: show_message(f"{error}; trying again"), RETRY_PAUSE_S))
         call_as_root(target, "auth/user/list")  # fail early without the root role, which --finish needs
         with settings.client(exactly_once=True, name=client_name(program="coord import")) as client:
+            check_protected(client, auth, is_insecure=line.on("insecure"))
             limits = TxnLimits(MAX_TXN_OPS_DEFAULT - 1, MIB)
             resolve = partial(resolve_batch_in, settings)
             make = partial(AtomicMirror, source, target, KeyMapping(b"", b""), limits, resolve, client=client)
@@ -57,14 +58,8 @@ def import_running(line: Parsed, settings: Settings) -> None:
                     summary = {"revision": revision, **result.counts, **left_alone_fields(left_alone)}
                     show(printer.report(Report("import", (), (), summary, result.notes)))
                 else:
-                    _follow(mirror, auth)
-
-
-def _follow(mirror: AtomicMirror, auth: StoredAuth) -> None:
-    show_message("To switch to coord, stop the programs that write to etcd, and run this command again with --finish.")
-    if auth.is_enabled:
-        show_message(
-            "The source etcd has authentication enabled, but its users are copied only by --finish. While coord has "
-            "authentication disabled, any client can read the copied keys."
-        )
-    mirror.run()
+                    show_message(
+                        "To switch to coord, stop the programs that write to etcd, and run this command again with "
+                        "--finish."
+                    )
+                    mirror.run()

@@ -38,7 +38,8 @@ _RUNNING_ETCD_FLAGS: Final = (
     ),
     Flag(
         "replace",
-        "Import from a running etcd even if coord already has keys. Keys that etcd does not have are deleted.",
+        "At the start, compare all keys with those of the running etcd, overwrite those that differ, and delete those "
+        "that etcd does not have. Use this once by hand, not in a service.",
     ),
     Flag(
         "interval",
@@ -135,7 +136,7 @@ def _import_file(file: BinaryIO, name: str, line: Parsed, settings: Settings) ->
         from coord.tools.importer.etcd_snapshot import import_etcd  # imported lazily: it loads server code
 
         connect = partial(settings.client, exactly_once=True)
-        return import_etcd(file, name, connect, is_dry_run, partial(spared, line=line))
+        return import_etcd(file, name, connect, is_dry_run, partial(spared, line=line), is_insecure=line.on("insecure"))
     found, leased = read_pairs(file, "standard input" if name == "-" else name, report_ignored)
     # Members record which client wrote each revision. A small import is one ordinary transaction, so the client's name
     # is the only thing that marks it as an import in that record.
@@ -168,12 +169,12 @@ import_ = Command(
 
     From an etcd snapshot, leases, users and roles are imported too. Leases start again with their full TTL, and their
     owners can renew them in coord. From JSON, keys with a lease are skipped, because they belong to clients that were
-    running at the time of the export.
+    running at the time of the export. If etcd has authentication enabled, this cluster needs it too.
 
     With the URL of a running etcd, the command copies all keys to a coord cluster that has no keys, and then keeps
     copying each change. If it is killed, coord has either no copies or a consistent copy of one moment. To switch to
     coord, stop the programs that write to etcd, and run the command again with --finish. That also copies the leases,
-    users and roles.
+    users and roles. If others have written keys to coord meanwhile, the command stops and names those keys.
     """,
     examples="""
     coord import cfg.jsonl --dry-run         # only shows what would change
@@ -184,6 +185,7 @@ import_ = Command(
     """,
     flags=(
         Flag("dry-run", "Show what importing the file would change, without writing anything."),
+        Flag("insecure", "Import from an etcd with authentication even if this cluster has none."),
         WITH_QUEUES_AND_JOBS,
         *_RUNNING_ETCD_FLAGS,
     ),

@@ -1,0 +1,224 @@
+"""A mirror stops rather than destroy what only its target has, and goes on in all other cases."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+
+import pytest
+from attrs import define, field
+
+from coord.client.connection.endpoints import parse_endpoints
+from coord.errors import FailedPrecondition, InvalidArgument
+from coord.tools.errors import CommandError
+from coord.tools.mirror import engine
+from coord.tools.mirror.checkpoint import CHECKPOINTS, Checkpoint
+from coord.tools.mirror.cutover import end_mirror, finish
+from coord.tools.mirror.json_client import Cluster, Json, MirrorError
+from coord.tools.mirror.key_filter import KeyMapping
+from coord.tools.mirror.verification import replace_advice
+from coord.transport.tls.context import Tls
+from simulators.fuzz.mirror import InMemory, Stopped, begun
+
+Changes = dict[bytes, bytes | None]
+KEYS: Changes = {b"%02d" % number: b"first" for number in range(20)}
+FOREIGN: list[Changes] = [{b"05": b"theirs"}, {b"05": None}, {b"05x": b"theirs"}]
+
+
+@define
+class Two:
+    source: InMemory = field(factory=lambda: InMemory.new("source"))
+    target: InMemory = field(factory=lambda: InMemory.new("target"))
+
+    @property
+    def checkpoint(self) -> Checkpoint:
+        return Checkpoint.from_value(self.target.at()[CHECKPOINTS][0])
+
+    def run(self, stops: Callable[[], object] = lambda: False, *, is_replacing: bool = False) -> None:
+        """Run a mirror until it has long been idle, or until `stops`, which is asked before each call, says so."""
+        calls = iter(range(150))
+
+        def before() -> None:
+            if next(calls, None) is None or stops():
+                raise Stopped
+
+        self.source.before = self.target.before = before
+        try:
+            with suppress(Stopped):
+                begun(self.source, self.target, is_replacing=is_replacing).run()
+        finally:
+            self.source.before = self.target.before = lambda: None
+
+    def compact(self, changes: Changes) -> None:
+        self.source.history += [changes, {b"later": b"%d" % self.source.newest}]
+        self.source.compacted = self.source.newest
+
+    def check_goes_on(self, *, is_replacing: bool = False) -> None:
+        self.run(is_replacing=is_replacing)
+        assert self.target.values() == self.source.values()
+
+    def check_refuses(self, *keys: bytes) -> None:
+        before = list(self.target.history)
+        with pytest.raises(CommandError) as refused:
+            self.run()
+        assert refused.value.text.endswith(": " + ", ".join(f"'{key.decode()}'" for key in keys))
+        assert "once by hand with --replace" in refused.value.hint
+        assert self.target.history == before, "not even the checkpoint is claimed"
+
+    def once(self, when: Callable[[], object], then: Callable[[], object]) -> Callable[[], None]:
+        pending = [then]
+
+        def step() -> None:
+            if pending and when():
+                pending.pop()()
+
+        return step
+
+    def is_following(self) -> bool:
+        return self.source.watched > self.source.newest
+
+
+@pytest.fixture
+def new(monkeypatch: pytest.MonkeyPatch) -> Two:
+    monkeypatch.setattr(engine, "TICK_S", 0.0)
+    two = Two()
+    two.source.history.append(KEYS)
+    return two
+
+
+@pytest.fixture
+def two(new: Two) -> Two:
+    new.check_goes_on()
+    new.source.watched = 0
+    return new
+
+
+@pytest.mark.parametrize("is_compacted", [False, True])
+@pytest.mark.parametrize("changes", FOREIGN)
+def test_a_write_of_others_stops_each_start_until_it_is_replaced(
+    two: Two, changes: Changes, is_compacted: bool
+) -> None:
+    two.target.history.append(changes)
+    if is_compacted:
+        two.compact({b"01": b"new"})
+    two.check_refuses(*changes)
+    two.check_goes_on(is_replacing=True)
+    two.check_goes_on()
+
+
+@pytest.mark.parametrize("is_compacted", [False, True])
+def test_a_source_that_was_set_up_anew_empties_no_copy(two: Two, is_compacted: bool) -> None:
+    two.source.history[2:] = [{key: value for key, value in KEYS.items() if key < b"18"}, {b"00": b"new"}]
+    two.source.compacted = 3 * is_compacted
+    two.check_refuses(b"18", b"19")
+
+
+def test_a_refusal_names_only_the_first_keys(two: Two) -> None:
+    two.target.history.append({b"x%02d" % number: b"" for number in range(30)})
+    with pytest.raises(CommandError, match=r"'x19', and more$"):
+        two.run()
+
+
+def test_after_a_compaction_puts_go_on_and_a_delete_stops(two: Two) -> None:
+    two.compact({b"01": b"new", b"new": b""})
+    two.check_goes_on()
+    two.compact({b"00": b"new", b"19": None})
+    two.check_refuses(b"19")
+
+
+@pytest.mark.parametrize("is_replacing", [False, True])
+@pytest.mark.parametrize("foreign", [{}, *FOREIGN])
+def test_a_running_mirror_decides_before_its_first_write(two: Two, foreign: Changes, is_replacing: bool) -> None:
+    def compact() -> None:
+        two.target.history.append(foreign)
+        two.compact(dict.fromkeys(list(KEYS)[:5], b"new") | ({} if foreign else {b"05": None}))
+
+    with pytest.raises(CommandError, match=r"has compacted .*: '05x?'$"):
+        two.run(two.once(two.is_following, compact), is_replacing=is_replacing)
+    assert two.target.history[-1] is foreign
+
+
+def test_a_key_that_appears_after_the_verification_is_kept(two: Two) -> None:
+    mirror = begun(two.source, two.target)
+    two.target.history.append({b"theirs": b""})
+    with pytest.raises(CommandError, match="'theirs'"):
+        finish(mirror, lambda: end_mirror(mirror))
+    two.check_refuses(b"theirs")
+
+
+@pytest.mark.parametrize("is_compacted", [False, True])
+def test_an_interrupted_copy_resumes_and_deletes_only_what_the_source_has_deleted(new: Two, is_compacted: bool) -> None:
+    new.source.compacted = 2 * is_compacted
+    new.run(lambda: len(new.target.values()) > 5)
+    assert not new.checkpoint.revision
+    new.source.history.append({b"00": None, b"01": b"new"})
+    new.target.history += [{b"theirs": b""}, {CHECKPOINTS: new.checkpoint.to_value()}]
+    new.check_refuses(b"theirs")
+    new.target.history.append({b"theirs": None, b"02": b"theirs"})
+    new.check_refuses(b"02")
+    new.target.history.append({b"02": None})
+    new.check_goes_on()
+
+
+def test_an_interrupted_repair_resumes(two: Two) -> None:
+    two.compact(dict.fromkeys(KEYS, b"new"))
+    two.run(lambda: not two.checkpoint.revision)
+    two.source.history.append({b"00": None})
+    two.check_goes_on()
+
+
+def test_a_revision_that_was_written_in_part_is_verified_and_resumed(two: Two) -> None:
+    two.source.history.append({key: None if key.endswith(b"1") else b"new" for key in KEYS})
+    two.run(lambda: two.checkpoint.part)
+    two.target.history.append({b"15": b"theirs"})
+    two.check_refuses(b"15")
+    two.target.history.append({b"15": b"first"})
+    two.check_goes_on()
+
+
+def test_the_writes_of_a_mirror_that_still_runs_are_no_difference(two: Two) -> None:
+    calls = iter(range(12))
+
+    def copy() -> None:
+        if (number := next(calls, None)) is not None:
+            two.source.history.append(changes := {b"19": b"%d" % number})
+            two.target.history.append({**changes, CHECKPOINTS: two.checkpoint.at(two.source.newest).to_value()})
+
+    two.run(copy)
+    assert two.target.values() == two.source.values()
+
+
+def test_a_compaction_of_the_target_only_repeats_the_verification(two: Two) -> None:
+    calls = iter(range(9))
+
+    def compact() -> None:
+        if next(calls, None) is not None:
+            two.target.history.append({})
+            two.target.compacted = two.target.newest
+
+    two.source.history.append({b"00": None})
+    two.run(compact)
+    assert two.target.values() == two.source.values()
+
+
+@pytest.mark.parametrize(
+    ("prefix", "words"), [(b"", ""), (b"a b/", " --prefix 'a b/'"), (b"-a", " --prefix -- -a")], ids=str
+)
+def test_the_advice_saves_the_keys_under_their_names_in_the_target(prefix: bytes, words: str) -> None:
+    advice = replace_advice(Cluster("target", parse_endpoints("https://h:1"), 1, 1), KeyMapping(b"other/", prefix))
+    assert f"coord export --endpoints=https://h:1{words} > saved.jsonl" in advice
+
+
+@pytest.mark.parametrize(
+    ("refusal", "has_auth"),
+    [
+        (FailedPrecondition("etcdserver: authentication is not enabled"), False),
+        (InvalidArgument("etcdserver: authentication failed, invalid user ID or password"), True),
+    ],
+)
+def test_an_old_etcd_shows_a_client_with_a_certificate_whether_it_has_auth(refusal: Exception, has_auth: bool) -> None:
+    class Old(Cluster):
+        def call(self, path: str, body: Json, bytes_max: int = 0) -> Json:
+            raise MirrorError("refused") from (refusal if path == "auth/authenticate" else None)
+
+    assert Old("source", parse_endpoints("a"), 1, 1, Tls(cert_file="c", key_file="k")).has_auth() is has_auth
