@@ -85,7 +85,7 @@ def pauses(node, monkeypatch):
         assert not node.connections, "the failed backup still takes a slot of the node"
         pauses.append(seconds)
 
-    monkeypatch.setattr(upload, "time", SimpleNamespace(sleep=sleep))
+    monkeypatch.setattr("time.sleep", sleep)
     return pauses
 
 

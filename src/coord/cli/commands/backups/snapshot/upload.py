@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from contextlib import closing
 from datetime import UTC, datetime
 from itertools import chain
@@ -22,6 +21,7 @@ from coord.tools.bucket.failures import UnconfirmedError
 from coord.tools.bucket.names import backups_among, name_for, surplus
 from coord.tools.bucket.url import BucketUrl
 from coord.tools.errors import CommandError
+from coord.tools.wait import Wait
 
 if TYPE_CHECKING:
     from coord.tools.bucket.storage import Storage
@@ -49,7 +49,7 @@ def to_bucket(url: BucketUrl, settings: Settings, *, serializable: bool) -> tupl
                 raise
             show_progress("")
             show_message(f"Warning: trying again in {pause_s:g} s: {error.text}")
-            time.sleep(pause_s)
+            Wait(pause_s=pause_s, pause_s_max=pause_s).pause()
             # The storage may have stored the backup, and failed only to say so.
             if isinstance(error, UnconfirmedError) and upload.contents is not None and error.has_arrived():
                 return upload.target, upload.contents
