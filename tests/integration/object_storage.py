@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import subprocess
+import urllib.error
 import urllib.request
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
@@ -77,7 +78,10 @@ def object_storage(directory: Path) -> Iterator[int]:
         assert server.poll() is None, (directory / "log").read_text()
         with suppress(OSError):
             folder = f"http://127.0.0.1:{ports['filer.port']}/buckets/{BUCKET}/"
-            urllib.request.urlopen(urllib.request.Request(folder, method="POST"), timeout=10).close()
+            try:
+                urllib.request.urlopen(urllib.request.Request(folder, method="POST"), timeout=10).close()
+            except urllib.error.HTTPError as refusal:
+                refusal.close()  # an earlier round has made the folder
         with suppress(OSError, BaseError):
             store = store_at(ports["s3.port"])
             store.put("probe", bytes(100_000))
