@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 from contextlib import contextmanager
 from types import SimpleNamespace
 
@@ -153,7 +152,7 @@ def test_a_backup_that_is_stored_without_a_confirmation_is_not_saved_again(url, 
 
 
 def test_an_older_object_of_the_same_name_is_not_taken_for_the_backup(bucket, node, pauses):
-    bucket.objects["file"] = os.urandom(len(node.data))
+    bucket.objects["file"] = node.data[:-1] + bytes([node.data[-1] ^ 1])
     bucket.faults = {"put": [TIMEOUT]}
     save("s3://vault/file")
     assert bucket.objects == {"file": node.data}
