@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import shlex
 from base64 import b64decode
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
@@ -13,6 +12,7 @@ from typing import Final
 from attrs import define
 
 from coord.errors import Compacted
+from coord.helpers.shell import for_shell
 from coord.protocol.locks import is_named_after
 from coord.tools.errors import CommandError
 from coord.tools.mirror.changes import Record, by_key
@@ -165,8 +165,8 @@ def replace_advice(target: Cluster, mapping: KeyMapping) -> str:
     endpoints = f"--endpoints={'https://' if target.endpoint.is_tls else ''}{target.endpoint}"
     prefix = os.fsdecode(mapping.target)
     selection = ["--prefix", *(["--"] if prefix.startswith("-") else []), prefix]
-    export = shlex.join(["coord", "export", endpoints, *(selection if prefix else ())])
-    get = shlex.join(["etcdctl", "get", endpoints, "-w", "json", *selection])
+    export = for_shell("coord", "export", endpoints, *(selection if prefix else ()))
+    get = for_shell("etcdctl", "get", endpoints, "-w", "json", *selection)
     return (
         "the target may have the only copy of these keys, so first save a backup of the target. If the source is "
         "right, then run this command once by hand with --replace, which overwrites the target's keys under the "
