@@ -170,11 +170,11 @@ def test_a_failed_upload_leaves_nothing(
             yield bytes(100)
 
     monkeypatch.setattr("coord.cli.commands.backups.snapshot.upload.fetch", fetch)
-    store.put(f"{fault}/old", b"before")
+    store.put(f"{fault}/old", data[:100])
     for name in ("old", "new"):
         assert run("snapshot", "save", f"{ROOT}/{fault}/{name}")[0] == 1
     assert names(store, fault) == {"old"}
-    assert store.get(f"{fault}/old").bytes() == b"before"
+    assert store.get(f"{fault}/old").bytes() == data[:100]
     assert f"{fault}/" not in unfinished_uploads(port)
 
 
