@@ -119,6 +119,7 @@ RUNNING_NODES = {
     "cli.commands.backups.snapshot.bucket",
     "cli.commands.backups.snapshot.command",
     "cli.commands.backups.snapshot.destination",
+    "cli.commands.backups.snapshot.replacing",
     "cli.commands.backups.snapshot.diff",
     "cli.commands.backups.snapshot.download",
     "cli.commands.backups.snapshot.files",

@@ -173,3 +173,10 @@ def test_the_size_of_the_store_decides_that_of_the_parts(url, size_gib, bucket, 
     save(url)
     assert sizes[0] * 10_000 > node.in_use_bytes
     assert (sizes[0] == 5 * MIB) == (size_gib == 48)
+
+
+def test_an_object_that_is_no_snapshot_is_not_replaced(bucket, node, pauses):
+    bucket.objects["file"] = b"mine"
+    with pytest.raises(CommandError, match="will not replace"):
+        save("s3://vault/file")
+    assert (bucket.objects, node.backups, pauses) == ({"file": b"mine"}, 0, [])
