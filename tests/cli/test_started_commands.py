@@ -70,16 +70,26 @@ def test_a_watch_ends_only_after_its_command(number: int, is_interactive: bool, 
         assert watch.stderr.read() == "", "no failure is reported, and no further command starts"
 
 
-def test_the_command_of_a_killed_watch_is_ended(coord_endpoints: str) -> None:
-    with watching(coord_endpoints, [b"1"], "trap 'echo ended; exit' TERM; sleep 60 & echo began; wait") as watch:
+@pytest.mark.skipif(sys.platform != "linux", reason="only /proc shows a command's children")
+def test_a_child_that_ignores_sigterm_is_killed(coord_endpoints: str) -> None:
+    with watching(coord_endpoints, [b"1"], "(trap '' TERM; echo began; exec sleep 600) & wait") as watch:
         assert watch.stderr.readline() == "began\n"
-        watch.kill()
-        assert watch.stderr.read() == "ended\n"
+        watch.terminate()
+        assert watch.communicate(timeout=30)[1] == "", "the pipe closes only when the child has ended"
+
+
+def test_no_process_is_started_between_the_watch_and_its_command(coord_endpoints: str) -> None:
+    with watching(coord_endpoints, [b"1"], "echo $PPID; exit 3") as watch:
+        assert int(watch.stderr.readline()) == watch.pid
+        assert "(exit status 3)" in watch.stderr.readline()
+        assert watch.wait(30) == 1
 
 
 def test_what_a_command_leaves_behind_runs_on_and_holds_nothing_up(coord_endpoints: str) -> None:
     with watching(coord_endpoints, [b"1", b"2"], "sleep 30 & echo $!") as watch:
         pids = [int(watch.stderr.readline()) for _ in range(2)]
+        watch.terminate()
+        watch.wait(30)
     assert kill(pids[0], signal.SIGKILL)
     kill(pids[1], signal.SIGKILL)
 

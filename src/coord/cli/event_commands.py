@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import os
 import signal
+import subprocess
 import threading
-from collections.abc import Iterator, Sequence
+import time
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from typing import Final
 
@@ -13,23 +15,31 @@ from coord.cli.signals import Interrupted, interruptible
 from coord.cli.stdio import report_ignored, show_message
 from coord.limits import KIB
 from coord.tools.errors import CommandError
-from coord.tools.guardian.launcher import UnlockedCommand, check_executable
+from coord.tools.guardian.process import descendants, kill, set_subreaper, without
 from coord.tools.quoting import quote
 from coord.types import Event, Revision
 
 KEY_VARIABLE: Final = "COORD_WATCH_KEY"
 TYPE_VARIABLE: Final = "COORD_WATCH_EVENT_TYPE"
+_GRACE_S: Final = 3.0
+"""The time between SIGTERM and SIGKILL."""
+_POLL_S: Final = 0.02
 _VARIABLE_BYTES_MAX: Final = 32 * os.sysconf("SC_PAGE_SIZE")
 """Linux starts no program that has a longer variable. The name, the `=` and a closing zero byte count too."""
 
 
 class EventCommands:
-    """The commands that the watches of this process are running. `run` may be called from several threads at once."""
+    """The commands that the watches of this process are running. `run` may be called from several threads at once.
+
+    They are plain children, without the guardian of `coord lock`, which would make each event many times slower. They
+    stay in this process group, so that they can prompt on the terminal.
+    """
 
     def __init__(self) -> None:
-        self._running: set[UnlockedCommand] = set()
-        self._changed = threading.Condition()
-        self._is_stopped = False
+        self._running: set[subprocess.Popen[bytes]] = set()
+        self._lock = threading.Lock()
+        self._others: set[int] | None = None
+        """The descendants that this process had before its first command, or None until then."""
 
     @contextmanager
     def ending_with_watch(self) -> Iterator[None]:
@@ -39,10 +49,12 @@ class EventCommands:
         """
         try:
             with interruptible():
+                # `interruptible` ignores SIGCHLD, and every command would then seem to exit with 0.
+                signal.signal(signal.SIGCHLD, signal.SIG_DFL)
                 try:
                     yield
                 finally:
-                    self._end_all()
+                    self.end_all()
         except Interrupted as interrupted:
             signal.raise_signal(interrupted.number)
             raise
@@ -50,10 +62,9 @@ class EventCommands:
     def run(self, command: Sequence[str], event: Event, revision: Revision) -> None:
         """Run `command` for an event. If it fails, report that, and raise a `CommandError` without text."""
         try:
-            check_executable(command)
-            exit_code = self._run(UnlockedCommand(command, _environ_for(event, revision)))
-        except CommandError as error:
-            why = error.text
+            exit_code = self._run(command, _environ_for(event, revision))
+        except FileNotFoundError:
+            why = f"exec: {quote(command[0])}: executable file not found in $PATH"
         except OSError as error:
             why = f"exec: {quote(command[0])}: {error.strerror}"
         else:
@@ -63,33 +74,40 @@ class EventCommands:
         show_message(f"command [{' '.join(map(quote, command))}] error ({why})")
         raise CommandError("")
 
-    def _run(self, guarded: UnlockedCommand) -> int:
-        if threading.current_thread() is threading.main_thread():
-            # A signal interrupts this very thread, and leaving the block ends the command.
-            with guarded:
-                return guarded.wait().exit_code
-        with self._changed:
-            self._exit_if_stopped()
-            self._running.add(guarded)
-        try:
-            with guarded:
-                return guarded.wait().exit_code
-        finally:
-            with self._changed:
-                self._running.remove(guarded)
-                self._changed.notify_all()
-            self._exit_if_stopped()
+    def end_all(self) -> None:
+        """End the running commands and their descendants, and wait for them. The process must exit afterwards."""
+        # The lock is never released, so that no thread starts another command, or reports an ended one as failed.
+        self._lock.acquire()
+        if self._others is None:
+            return
+        # As a subreaper, this process still finds a command's children after the command has exited.
+        has_descendants = set_subreaper(True)
 
-    def _exit_if_stopped(self) -> None:
-        if self._is_stopped:
-            raise SystemExit  # this ends only the calling thread, and reports no failure
+        def living(others: set[int] = self._others) -> list[int]:
+            children = [child.pid for child in self._running if child.poll() is None]
+            if not has_descendants:
+                return children
+            # Parents come first. A shell whose child was ended before it would go on with its next line.
+            return [one.pid for one in without(descendants(), others) if one.state != b"Z"]
 
-    def _end_all(self) -> None:
-        with self._changed:
-            self._is_stopped = True
-            for guarded in self._running:
-                guarded.end()
-            self._changed.wait_for(lambda: not self._running)
+        for number in (signal.SIGTERM, signal.SIGKILL):
+            for pid in living():
+                kill(pid, number)
+            deadline = time.monotonic() + _GRACE_S
+            while living() and time.monotonic() < deadline:
+                time.sleep(_POLL_S)
+        set_subreaper(False)
+
+    def _run(self, command: Sequence[str], environ: Mapping[str, str]) -> int:
+        with self._lock:
+            if self._others is None:
+                self._others = {one.pid for one in descendants()} if set_subreaper(False) else set()
+            child = subprocess.Popen(command, env=environ, stdin=subprocess.DEVNULL)
+            self._running.add(child)
+        exit_code = child.wait()
+        with self._lock:
+            self._running.remove(child)
+        return exit_code
 
 
 def _environ_for(event: Event, revision: Revision) -> dict[str, str]:

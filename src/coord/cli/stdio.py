@@ -85,25 +85,26 @@ def discard(number: int) -> None:
     os.close(nowhere)
 
 
-def exit_when_reader_closes() -> None:
+def exit_when_reader_closes(clean_up: Callable[[], None] = lambda: None) -> None:
     """Exit once nobody reads stdout any more, as in `coord watch a | head -1`.
 
-    For commands that may write nothing for a long time, and have nothing to clean up.
+    For commands that may write nothing for a long time. Only `clean_up` runs before the exit, in another thread.
     """
     try:
         mode = os.fstat(1).st_mode
     except OSError:
         return
     if stat.S_ISFIFO(mode) or stat.S_ISSOCK(mode):
-        threading.Thread(target=_wait_for_end_of_reader, daemon=True).start()
+        threading.Thread(target=_wait_for_end_of_reader, args=(clean_up,), daemon=True).start()
 
 
-def _wait_for_end_of_reader() -> None:
+def _wait_for_end_of_reader(clean_up: Callable[[], None]) -> None:
     poll = select.poll()
     # Poll stdout with an empty event mask. POLLHUP and POLLERR are always reported, so the poll returns only when the
     # reader has gone.
     poll.register(1, 0)
     poll.poll()
+    clean_up()
     os._exit(128 + signal.SIGPIPE)
 
 

@@ -29,8 +29,6 @@ from coord.tools.signal_wakeup import WAKE_SIGNAL
 _KILL_SHARE: Final = 0.8
 """The fraction of the lease's safety margin that the command gets between SIGTERM and SIGKILL. The rest of the margin
 is left for SIGKILL to take effect."""
-_GRACE_S: Final = 3.0
-"""The time between SIGTERM and SIGKILL for a command that runs under no lease."""
 _POLLS_PER_TTL: Final = 12
 """How many times per TTL the lease's deadline is checked, so that each renewal is passed on to the guardian process."""
 _POLL_S: Final = 0.05
@@ -101,20 +99,20 @@ class GuardedCommand:
         command: Sequence[str],
         environ: Mapping[str, str],
         lock: BlockingOwnership | None,
-        lease_deadline: LeaseDeadline | None,
+        lease_deadline: LeaseDeadline,
         stdin: IO[bytes] | int | None,
         tail: int = -1,
         *,
         awaits_leftovers: bool,
     ) -> None:
         self._tail = tail
-        self._leftovers = int(awaits_leftovers)
+        self._awaits_leftovers = awaits_leftovers
         self._command = command
         self._environ = environ
         self._stdin = stdin
         self._lock = lock
         self._lease_deadline = lease_deadline
-        self._sent_deadline = math.inf if lock is None or lease_deadline is None else lease_deadline.expires_at
+        self._sent_deadline = math.inf if lock is None else lease_deadline.expires_at
         self._guardians_end, self._control = os.pipe()
         self._group = 0
         self._others: set[int] | None = None
@@ -127,21 +125,20 @@ class GuardedCommand:
 
     def __enter__(self) -> Self:
         self._report, report = os.pipe()
-        lease = self._lease_deadline
-        grace_s = _GRACE_S if lease is None else margin_s(lease.ttl_s) * _KILL_SHARE
-        arguments = [self._guardians_end, report, self._tail, self._sent_deadline, grace_s, self._leftovers]
+        grace_s = margin_s(self._lease_deadline.ttl_s) * _KILL_SHARE
+        arguments = [self._guardians_end, report, self._tail, self._sent_deadline, grace_s, int(self._awaits_leftovers)]
         words = [sys.executable, "-I", "-S", process.__file__, *map(str, arguments), *self._command]
         self._guardian = self._start(words, (self._guardians_end, report))
         os.close(self._guardians_end)
         os.close(report)
-        if self._lock is not None and lease is not None:
-            threading.Thread(target=self._send_deadlines, args=(self._lock, lease), daemon=True).start()
+        if self._lock is not None:
+            threading.Thread(target=self._send_deadlines, args=(self._lock,), daemon=True).start()
         return self
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        self.end()
+        self._send("lost")
         with suppress(CommandError):
             self.wait()
         self._reap_guardian()
@@ -150,10 +147,6 @@ class GuardedCommand:
             self._is_over = True
             os.close(self._control)
             os.close(self._report)
-
-    def end(self) -> None:
-        """Have the command terminated, without waiting for that. Any thread may call this."""
-        self._send("lost")
 
     def wait(self, on_failure: Callable[[], object] = lambda: None) -> CommandExit:
         """Wait for the command, and any processes it leaves behind, to end. Raises `CommandError` if it could not run.
@@ -292,11 +285,11 @@ class GuardedCommand:
                 return
             time.sleep(_POLL_S)
 
-    def _send_deadlines(self, lock: BlockingOwnership, lease: LeaseDeadline) -> None:
+    def _send_deadlines(self, lock: BlockingOwnership) -> None:
         """Send the lease's new deadline to the guardian after each renewal, until the lock is lost or released."""
-        while not lock.lost.wait(lease.ttl_s / _POLLS_PER_TTL):
-            if lease.expires_at != self._sent_deadline:
-                self._sent_deadline = lease.expires_at
+        while not lock.lost.wait(self._lease_deadline.ttl_s / _POLLS_PER_TTL):
+            if self._lease_deadline.expires_at != self._sent_deadline:
+                self._sent_deadline = self._lease_deadline.expires_at
                 self._send(f"until {self._sent_deadline}")
         self._send("lost")
 
@@ -304,23 +297,6 @@ class GuardedCommand:
         with self._send_lock, suppress(BrokenPipeError):
             if not self._is_over:
                 os.write(self._control, line.encode() + b"\n")
-
-
-class UnlockedCommand(GuardedCommand):
-    """A command without a lock or standard input, which is guarded only so that it does not outlive this process.
-
-    What it leaves behind when it exits by itself runs on. No signal is forwarded to it, so any thread can start it.
-    """
-
-    def __init__(self, command: Sequence[str], environ: Mapping[str, str]) -> None:
-        super().__init__(command, environ, None, None, subprocess.DEVNULL, awaits_leftovers=False)
-        self._leftovers = process.SPARES_LEFTOVERS
-
-    def _start(self, words: list[str], pipes: Sequence[int]) -> subprocess.Popen[bytes]:
-        return subprocess.Popen(words, env=self._environ, stdin=self._stdin, pass_fds=pipes, process_group=0)
-
-    def _forward_typed_signals(self) -> None:
-        pass
 
 
 class BackgroundCommand(GuardedCommand):

@@ -50,8 +50,6 @@ They normally exit by themselves once the pipe's writers are gone."""
 _UNKILLABLE_S = 5.0
 """Give up on a process that survives SIGKILL for this long. It belongs to another user, or is stuck in the kernel."""
 TAIL_BYTES = 4096
-SPARES_LEFTOVERS = 2
-"""A value of the argument `leftovers` of `main`."""
 _PIPE_BYTES_MAX = 1 << 20
 """One read of this size empties a pipe."""
 _NAMED_MAX = 20
@@ -336,13 +334,11 @@ class Job:
             left if self._is_subreaper else ["its process group"],
         )
 
-    def close(self, warns: bool = True) -> None:
+    def close(self) -> None:
         """Return the terminal to `coord lock`, and warn about processes that were terminated or are still running."""
         self._move_terminal((self.pid,), self._callers_group)
         if self.relay is not None:
             self.relay.wait_for_tail()
-        if not warns:
-            return
         left = [one.label for one in self._everyone() if one.state != b"Z"]
         _warn("coord has terminated these processes:", [label for label in self._terminated if label not in left])
         _warn("the command has exited, but these processes are still running:", left)
@@ -399,15 +395,12 @@ class Guardian:
         self._forwarded_in_wait: set[int] = set()
         self._is_lost = False
 
-    def run(self, spares_leftovers: bool = False) -> None:
+    def run(self) -> None:
         """Supervise the job until its processes have ended, because only then may the lock be released.
 
-        This does not wait for daemons that are spared, nor indefinitely for a process that survives SIGKILL. With
-        `spares_leftovers`, it does not wait for anything that a command leaves behind when it exits by itself.
+        This does not wait for daemons that are spared, nor indefinitely for a process that survives SIGKILL.
         """
         while self._job.poll():
-            if spares_leftovers and self._job.exit_code is not None and self._job.spares_daemons:
-                break
             now = time.clock_gettime(_CLOCK)
             if now >= self._deadline:
                 self._lose()
@@ -565,13 +558,12 @@ def _catch_signals() -> int:
 
 
 def main(arguments: list[str]) -> None:
-    """Run the guardian. `arguments` are `<control> <report> <tail> <deadline> <grace> <leftovers> <command> …`.
+    """Run the guardian. `arguments` are `<control> <report> <tail> <deadline> <grace> <awaits> <command> …`.
 
     The first three are file descriptors: the pipe for instructions from the parent, the pipe for reports to it, and a
     file that receives the last bytes of the command's stderr. If `tail` is -1, nothing is saved, and the command
     inherits this process's stderr. The command gets SIGTERM at `deadline` unless the parent extends it, and SIGKILL
-    `grace` seconds later. `leftovers` is 1 to wait for the processes that outlive a command that exits with 0, 0 to
-    terminate them after a moment, and 2 to leave alone those of a command that exits by itself.
+    `grace` seconds later. `awaits` is 1 to wait for the processes that outlive a command that exits with 0.
     """
     control, report, tail = map(int, arguments[:3])
     relay = None if tail < 0 else ErrorRelay(tail)
@@ -586,9 +578,8 @@ def main(arguments: list[str]) -> None:
         return
     _write(report, f"began {job.pid}")
     guardian = Guardian(job, control, report, woken, float(arguments[3]), float(arguments[4]), arguments[5] == "1")
-    spares_leftovers = int(arguments[5]) == SPARES_LEFTOVERS
-    guardian.run(spares_leftovers)
-    job.close(warns=not spares_leftovers)
+    guardian.run()
+    job.close()
     guardian.report_end()
     if relay is not None:
         relay.wait_for_writers()

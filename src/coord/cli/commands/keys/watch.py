@@ -202,7 +202,7 @@ def _watch(line: Parsed, settings: Settings) -> None:
             _InteractiveWatches(client, printer, commands).run()
         return
     arguments = parse_watch(line, os.environ)
-    exit_when_reader_closes()
+    exit_when_reader_closes(commands.end_all)
     with settings.client(is_lasting=True) as client, commands.ending_with_watch():
         _WatchPrinter(client, arguments, printer, threading.Lock(), commands).follow()
 
@@ -259,6 +259,7 @@ class _InteractiveWatches:
             if not failure.text:
                 # An error without text means that the command run for an event failed. Exit the whole process, as
                 # `coord watch` does without -i.
+                self._commands.end_all()
                 os._exit(failure.status)
 
     def _refuse(self, text: str) -> None:
