@@ -346,6 +346,24 @@ async def test_other_keys_below_its_name_are_neither_counted_nor_read(client, se
     assert costs[1] < 1.1 * costs[0]
 
 
+@pytest.mark.parametrize(
+    ("items", "nested"), [(3, ["bulk"]), (0, ["1", "bulk"]), (120, [*map(str, range(300)), "dead"])]
+)
+def test_nested_queues_that_are_newer_than_the_items_are_not_counted(items, nested):
+    async def scenario(cluster):
+        async with cluster.client() as client:
+            wall_clock = cluster.node(await cluster.leader()).env.wall_clock
+            client.queue("q")._state.unix_time = lambda: wall_clock() + 600
+            queue = await filled(client, *[b""] * items)
+            for name in nested:
+                await client.put_many({f"q/{name}~coord-queue": b"", f"q/{name}/{1:016x}": b""})
+            await client.put_many({f"q/{nested[-1]}/{number:016x}": b"" for number in range(120)})
+            await client.put(f"q/{'a' * 16}", b"", ttl=60)
+            assert (await queue.counts()).waiting == items
+
+    play(scenario, size=1)
+
+
 # -- costs
 
 

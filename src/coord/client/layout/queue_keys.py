@@ -165,20 +165,26 @@ def delete_with_record(prefix: bytes, key: bytes) -> list[Operation]:
 
 
 def waiting_intervals(prefix: bytes, passed: Iterable[bytes]) -> list[tuple[bytes, bytes]]:
-    """Return the key ranges that hold a queue's waiting items, with gaps for the keys to skip, `passed`.
-
-    If a key to skip is not an item id, the gap also covers all keys that begin in the same way. For example, the keys
-    of the queue `mail/bulk` sort among the ids of the queue `mail`, and there may be a million of them.
-    """
+    """Return the key ranges that hold a queue's waiting items, with gaps for the keys to skip, `passed`."""
     found: list[tuple[bytes, bytes]] = []
     start = prefix + FIRST
     end = prefix + DELAYED
     for key in sorted(passed):
         if start <= key < end and len(found) < _INTERVALS_MAX:
-            foreign = _BEYOND_ID.match(key, len(prefix))
-            found.append((start, prefix + foreign[0] if foreign else key))
-            start = prefix_end(prefix + foreign[0]) if foreign else key + b"\0"
+            gap_start, gap_end = gap_for(prefix, key)
+            found.append((start, gap_start))
+            start = gap_end
     return [(low, high) for low, high in [*found, (start, end)] if low < high]
+
+
+def gap_for(prefix: bytes, key: bytes) -> tuple[bytes, bytes]:
+    """Return the key range to leave out in order to skip `key`.
+
+    If the key is not an item id, the range also covers all keys that begin in the same way. For example, the keys of
+    the queue `mail/bulk` sort among the ids of the queue `mail`, and there may be a million of them.
+    """
+    foreign = _BEYOND_ID.match(key, len(prefix))
+    return (prefix + foreign[0], prefix_end(prefix + foreign[0])) if foreign else (key, key + b"\0")
 
 
 def get_oldest(start: bytes, end: bytes, limit: int, *, keys_only: bool, revision: int = 0) -> Operation:

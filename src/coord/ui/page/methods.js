@@ -4,7 +4,7 @@ import { ask } from "./session.js";
 
 const RANGE = 20, TXN = 21, MEMBER_LIST = 42, LOCKS = 70, SERVICES = 71, OVERVIEW = 72, QUOTA_LIST = 74;
 const DISK_USAGE = 75, KEY_LIST = 76, CONNECTIONS = 77, INCIDENTS = 80, HISTORY = 81, LIMIT_USE = 93;
-const OLDEST_FIRST = [1, 2]; // a range's sort order and sort target
+export const BY_NAME = [0, 0], OLDEST_FIRST = [1, 2]; // a range's sort order and sort target
 
 function named(names, row) {
   return row && Object.fromEntries(names.split(" ").map((name, place) => [name, row[place]]));
@@ -55,11 +55,12 @@ export async function keyList(prefix, start, limit, search) {
 }
 
 /**
- * Reads several ranges `[start, end, limit]` at one revision. Resolves to the count and the oldest keys of each,
+ * Reads several ranges `[start, end, limit, order]` at one revision. Resolves to the count and the first keys of each,
  * without values.
  */
-export async function oldestKeys(intervals) {
-  const [, results] = await ask(TXN, [[], intervals.map((one) => [RANGE, [...one, 0, ...OLDEST_FIRST, false, true]]), []]);
+export async function firstKeys(intervals) {
+  const range = ([start, end, limit, order]) => [RANGE, [start, end, limit, 0, ...order, false, true]];
+  const [, results] = await ask(TXN, [[], intervals.map(range), []]);
   return results.map(([, , [rows, , count]]) => ({ pairs: rows.map((row) => named("key createRevision modRevision version lease", row)), count }));
 }
 

@@ -3,13 +3,14 @@
 
 import { keyOf, nameOf, queues, readEach } from "../page/catalog.js";
 import { h } from "../page/dom.js";
-import { number, printable, seconds } from "../page/format.js";
+import { hex, number, printable, seconds } from "../page/format.js";
 import { live } from "../page/live.js";
-import { history, oldestKeys } from "../page/methods.js";
+import { BY_NAME, OLDEST_FIRST, firstKeys, history } from "../page/methods.js";
 import { NONE, allowed, badge, card, loaded, state, table } from "../page/parts.js";
 import { linkToFolder } from "../page/route.js";
 
-const TICKS_PER_MS = 65.536, DELAY_MS_MAX = 30 * 86_400_000, FOREIGN_MAX = 16;
+const TICKS_PER_MS = 65.536, DELAY_MS_MAX = 30 * 86_400_000;
+const FIRST_KEYS = 100, CLOCK_AHEAD_MS = 86_400_000, READS_MAX = 64, INTERVALS_MAX = 32;
 
 /** Shows the queues whose names begin with `search`. */
 export function queuesCard(search) {
@@ -27,9 +28,9 @@ async function load(search) {
 
 async function countsOf(name) {
   const nowMs = Date.now(), due = delayedId(nowMs);
-  const read = (start, end, limit = 1) => [keyOf(`${name}/${start}`), keyOf(`${name}/${end}`), limit];
-  const fresh = await waitingOf(name, read);
-  const [retries, later, aside, held, owners] = await oldestKeys([
+  const read = (start, end, limit = 1, order = OLDEST_FIRST) => [keyOf(`${name}/${start}`), keyOf(`${name}/${end}`), limit, order];
+  const fresh = await waitingOf(name, read, nowMs);
+  const [retries, later, aside, held, owners] = await firstKeys([
     read("ffff", due), read(due, delayedId(nowMs + DELAY_MS_MAX + 1000)), read("set-aside/0", "set-aside/g"),
     read("held/item-", "held/item.", 0), read("held/owner-", "held/owner.", 0),
   ]);
@@ -45,22 +46,47 @@ async function countsOf(name) {
 
 /**
  * Resolves to the count and the oldest of a queue's waiting items. The keys of a nested queue, such as "mail/bulk", lie
- * within the key range of "mail", so the range is split to skip such keys.
+ * within the key range of "mail", so the range is split to skip such keys. The items form one run that ends near the id
+ * for `nowMs`, so other keys come first in the range that has this run, or in the range above it.
  */
-async function waitingOf(name, read) {
-  const items = { count: 0, pairs: [] }, intervals = [["0", "ffff"]];
-  for (let cuts = 0; intervals.length; ) {
-    const [start, end] = intervals.pop(), [{ count, pairs }] = await oldestKeys([read(start, end)]);
-    const rest = count ? nameOf(pairs[0].key).slice(name.length + 1) : "";
-    if (count && !/^[0-9a-f]{16}$/.test(rest) && cuts++ < FOREIGN_MAX) {
-      const foreign = /^([0-9a-f]{0,15}[^0-9a-f]|.{17})/s.exec(rest)?.[0];
-      intervals.push(...[[start, foreign ?? rest], [foreign ? `${foreign}\xff` : `${rest}\0`, end]].filter(([low, high]) => low < high));
-    } else {
-      items.count += count;
-      items.pairs.push(...pairs);
+async function waitingOf(name, read, nowMs) {
+  const withIds = ({ pairs }) => pairs.map((kv) => ({ ...kv, id: nameOf(kv.key).slice(name.length + 1) }));
+  const runEnd = `${hex((nowMs + CLOCK_AHEAD_MS) * 1000, 13)}c0d`;
+  let intervals = [["0", runEnd], [runEnd, "ffff"]];
+  for (let reads = 1; ; reads++) {
+    const pages = await firstKeys([...intervals.map((one) => read(...one)), ...intervals.map((one) => read(...one, FIRST_KEYS, BY_NAME))]);
+    const oldest = pages.splice(0, intervals.length);
+    const seen = pages.map(withIds).map((first, place) => (first.every(isItem) ? [...first, ...withIds(oldest[place])] : first));
+    intervals = intervals.flatMap((one, place) => aroundForeignKeys(...one, seen[place]));
+    if (seen.flat().every(isItem) || intervals.length > INTERVALS_MAX || reads === READS_MAX) {
+      return { count: oldest.reduce((sum, { count }) => sum + count, 0), pairs: oldest.flatMap(withIds).filter(isItem) };
     }
   }
-  return items;
+}
+
+/** The key of a lock's contender can look like an item, but it has a lease. */
+function isItem({ id, lease }) {
+  return !lease && /^[0-9a-f]{16}$/.test(id);
+}
+
+/** Splits a range of ids at those of the `seen` keys that are not items, and returns the parts that may hold items. */
+function aroundForeignKeys(start, end, seen) {
+  const parts = [];
+  let hasItems = false;
+  for (const kv of seen) {
+    if (isItem(kv)) {
+      hasItems = true;
+    } else if (kv.id >= start) {
+      const foreign = /^([0-9a-f]{0,15}[^0-9a-f]|.{17})/s.exec(kv.id)?.[0];
+      if (hasItems) parts.push([start, foreign ?? kv.id]);
+      [start, hasItems] = [foreign ? prefixEnd(foreign) : `${kv.id}\0`, false];
+    }
+  }
+  return [...parts, [start, end]].filter(([low, high]) => low < high);
+}
+
+function prefixEnd(prefix) {
+  return prefix.replace(/([^\xff])\xff*$/, (_, last) => String.fromCharCode(last.charCodeAt(0) + 1));
 }
 
 function delayedId(timeMs) {
