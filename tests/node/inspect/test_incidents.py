@@ -9,6 +9,7 @@ import trio.testing
 from coord.errors import PermissionDenied
 from coord.node.inspect.incidents import Incidents
 from coord.node.peers.fan_out import NO_LINK
+from coord.protocol.ops import Method
 from coord.testing.cluster import open_cluster
 
 
@@ -39,6 +40,31 @@ def test_a_dead_member_is_explained_and_a_second_request_searches_nothing(monkey
                 newest = await client.incidents(limit=1)
                 assert [(one.summary, one.evidence) for one in newest.incidents] == [(answer.incidents[-1].summary, [])]
                 assert newest.more
+
+    trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0))
+
+
+def test_a_reused_analysis_tells_its_age_and_ends_when_the_quorum_returns() -> None:
+    async def main() -> None:
+        async with open_cluster(3) as cluster, cluster.client(endpoints=["n3"]) as client:
+            await cluster.leader()
+            incidents = cluster.node("n3").dispatcher._handlers[Method.INCIDENTS].__self__
+
+            async def told() -> tuple[bool, list[str]]:
+                await trio.sleep(5)
+                answer = await client.incidents()
+                # On a virtual clock a search takes no time, so the node would make no pause after it.
+                incidents._next_search_at = incidents.clock() + 29.5
+                is_lost = any(one.kind == "quorum_lost" and one.ended_ms is None for one in answer.incidents)
+                return is_lost, [text for text in answer.unseen if text.startswith("This analysis")]
+
+            assert await told() == (False, [])
+            await cluster.kill("n1", power=False)
+            assert await told() == (False, ["This analysis is 5 s old."])
+            await cluster.kill("n2", power=False)
+            assert await told() == (True, [])
+            await cluster.start("n1")
+            assert await told() == (False, [])
 
     trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0))
 

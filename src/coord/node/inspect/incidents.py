@@ -100,14 +100,16 @@ class Incidents:
     _search: Steps[None] | None = None
     _search_s: float = 0.0
     _next_search_at: float = -inf
+    _searched_until: float = 0.0
+    """When the events that the last search covered were fetched."""
     _encoded: dict[bool, list[bytes]] = field(factory=dict)
     """The newest incidents in wire encoding, keyed by whether they include their evidence."""
     _count: int = 0
-    _besides: bytes = encode([]) * 3
-    """The last three fields of the response, already encoded: notes on what the events do not cover, the changes, and
-    the warnings."""
+    _besides: bytes = encode([]) * 2
+    """The last two fields of the response, already encoded: the changes and the warnings."""
     _read: list[Logs] = field(factory=list)
     _unseen: list[str] = field(factory=list)
+    """Notes on what the events do not cover."""
 
     def handle(
         self, request: Request, limit: int = 0, has_evidence: bool = False, name: bytes = b"", about: str = "lock"
@@ -145,9 +147,13 @@ class Incidents:
         self._awaited += 1
 
     def _take_reports(self, answers: list[Answer]) -> None:
-        present = dict([self.judge(answers)])
-        self._has_news |= present != self._present
-        self._present = present
+        cluster, now = self.judge(answers)
+        before = self._present.get(cluster)
+        if before and before.has_quorum != now.has_quorum:
+            # Whether writes work is what an operator needs to know first, so this news does not wait for the pause.
+            self._next_search_at = -inf
+        self._has_news |= now != before
+        self._present = {cluster: now}
 
     def _take_pages(self, pages_left: int, answers: list[Answer]) -> None:
         for page in answers:
@@ -186,6 +192,7 @@ class Incidents:
         if self._search is None and self._has_news and self.clock() >= self._next_search_at:
             self._search = self._find()
             self._search_s = 0.0
+            self._searched_until = self._fetched_at
             self._has_news = False
             self._has_news_of_users = False
         # The search is shared between requests. If this request is cancelled, the next one continues the search where
@@ -200,8 +207,16 @@ class Incidents:
             viewer = user_incidents.Viewer(user, may_read, question, self._may_write, sees_all)
             return (yield from self._own(viewer, limit, has_evidence, [] if question else [_ONLY_OWN]))
         rows = self._encoded.get(has_evidence, [])[-limit:]
-        tail = encode(self._count > len(rows)) + encode(sorted(self._silent.values())) + self._besides
+        unseen = self._unseen
+        if self._has_news:
+            age_s = max(1, round(self.clock() - self._searched_until))
+            unseen = [f"This analysis is {age_s} s old.", self._not_read_yet(), *unseen]
+        tail = encode(self._count > len(rows)) + encode(sorted(self._silent.values())) + encode(unseen) + self._besides
         return array_head(6) + array_head(len(rows)) + b"".join(rows) + tail
+
+    def _not_read_yet(self) -> str:
+        wait_s = ceil(max(1, self._next_search_at - self.clock()))
+        return f"The newest events have not been read yet. Try again in {wait_s} s."
 
     def _may_write(self, user: str, prefix: str) -> bool:
         try:
@@ -218,11 +233,11 @@ class Incidents:
         if self._has_news_of_users:
             # Say that newer events have not been searched yet. A user who has just lost a lock asks only once, and must
             # not conclude that the cluster knows nothing about it.
-            wait_s = max(1, ceil(self._next_search_at - self.clock()))
-            unseen.append(f"The newest events have not been read yet. Try again in {wait_s} s.")
+            unseen.append(self._not_read_yet())
+        unseen += [text for text in self._unseen if not is_about_counted_lines(text)]
         found, omitted = yield from user_incidents.own_incidents(self._read, viewer, SliceBudget().should_yield)
         rows = [_to_wire(one, has_evidence) for one in found[-limit:]]
-        return encode([rows, len(found) > limit, sorted(self._silent.values()), [*unseen, *self._unseen, *omitted]])
+        return encode([rows, len(found) > limit, sorted(self._silent.values()), [*unseen, *omitted]])
 
     def _step(self, search: Steps[None]) -> None:
         began = self.clock()
@@ -255,8 +270,8 @@ class Incidents:
         self._encoded = encoded
         self._count = len(found)
         self._read = explainer.read
-        self._unseen = [text for text in explainer.unseen if not is_about_counted_lines(text)]
-        self._besides = encode(explainer.unseen) + b"".join(
+        self._unseen = explainer.unseen
+        self._besides = b"".join(
             encode([_to_wire(one, False) for one in others[-INCIDENTS_MAX:]])
             for others in (explainer.changes, explainer.warnings)
         )
