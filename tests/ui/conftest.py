@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import suppress
 
 import pytest
 from playwright.sync_api import Browser, Page
@@ -47,3 +48,20 @@ def client(nodes: ProcessCluster) -> Iterator[coord.BlockingClient]:
 def page(browser: Browser, nodes: ProcessCluster) -> Iterator[Page]:
     with page_of(browser, nodes["n1"]) as page:
         yield page
+
+
+@pytest.fixture
+def root(nodes: ProcessCluster, client: coord.BlockingClient) -> Iterator[coord.BlockingClient]:
+    """A client of `root` while authentication is on. The user `guest` has no role."""
+    with suppress(coord.errors.FailedPrecondition):  # an earlier test has added them
+        for user in ("root", "guest"):
+            client.user_add(user, f"password of {user}")
+        client.role_add("root")
+        client.user_grant("root", "root")
+    client.auth_enable(insecure=True)
+    with coord.connect_sync(nodes.endpoints, user="root", password="password of root", timeout=PATIENCE_S) as root:
+        yield root
+        root.auth_disable()
+        for user in ("root", "guest"):
+            root.user_delete(user)
+        root.role_delete("root")

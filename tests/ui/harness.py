@@ -126,3 +126,13 @@ def show(page: Page, route: str) -> None:
     )
     expect(page.locator("main")).to_be_visible()
     expect(page.locator(".loading")).to_have_count(0)
+
+
+def press(page: Page, button: str) -> None:
+    page.get_by_role("button", name=button, exact=True).last.click()
+
+
+def log_in(page: Page, user: str, password: str) -> None:
+    page.get_by_label("User").fill(user)
+    page.get_by_label("Password").fill(password)
+    page.keyboard.press("Enter")

@@ -4,9 +4,8 @@ from __future__ import annotations
 
 import re
 import time
-from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack
 from pathlib import Path
 from threading import Event
 from urllib.parse import quote
@@ -17,15 +16,12 @@ from playwright.sync_api import Browser, Page, expect
 import coord
 from bench.launcher import until
 from tests.integration.processes import ProcessCluster
-from tests.ui.harness import PATIENCE_S, page_at, page_of, proxy, show, three_nodes
+from tests.integration.secured import PASSWORD, USER, SecuredCluster
+from tests.ui.harness import PATIENCE_S, log_in, page_at, page_of, press, proxy, show, three_nodes
 from tests.ui.scene import MARKUP
 
 VIEWS = ("cluster", "locks", "keys", "incidents", "clients")
 TTL_S = 600
-
-
-def press(page: Page, button: str) -> None:
-    page.get_by_role("button", name=button, exact=True).last.click()
 
 
 def test_a_killed_leader_shows_within_three_seconds(browser: Browser, nodes: ProcessCluster) -> None:
@@ -135,29 +131,6 @@ def test_a_link_names_a_revision_as_large_as_those_after_a_restore(page: Page, c
     assert any((2**53 - 1).to_bytes(8) in frame for frame in sent)
 
 
-@pytest.fixture
-def root(nodes: ProcessCluster, client: coord.BlockingClient) -> Iterator[coord.BlockingClient]:
-    """A client of `root` while authentication is on. The user `guest` has no role."""
-    with suppress(coord.errors.FailedPrecondition):  # an earlier test has added them
-        for user in ("root", "guest"):
-            client.user_add(user, f"password of {user}")
-        client.role_add("root")
-        client.user_grant("root", "root")
-    client.auth_enable(insecure=True)
-    with coord.connect_sync(nodes.endpoints, user="root", password="password of root", timeout=PATIENCE_S) as root:
-        yield root
-        root.auth_disable()
-        for user in ("root", "guest"):
-            root.user_delete(user)
-        root.role_delete("root")
-
-
-def log_in(page: Page, user: str, password: str) -> None:
-    page.get_by_label("User").fill(user)
-    page.get_by_label("Password").fill(password)
-    page.keyboard.press("Enter")
-
-
 def test_a_user_sees_its_limits_beside_their_use(
     browser: Browser, nodes: ProcessCluster, root: coord.BlockingClient
 ) -> None:
@@ -246,6 +219,55 @@ def test_a_team_sees_its_own_and_no_names_of_others(
             for text in texts:
                 expect(page.locator("main")).to_contain_text(text)
         assert not [frame for frame in frames if b"theirs" in frame]
+
+
+def test_the_next_user_of_a_tab_does_not_get_the_edit_of_the_previous_one(
+    browser: Browser, nodes: ProcessCluster, root: coord.BlockingClient
+) -> None:
+    root.put("pay/card", b"secret")
+    root.user_add("pay", "password")
+    root.user_grant("pay", "root")
+    with page_of(browser, nodes["n1"], "#/keys?key=pay/card") as page:
+        log_in(page, "pay", "password")
+        press(page, "Edit")
+        page.locator("textarea").fill("typed")
+        root.user_password("pay", "second")
+        log_in(page, "pay", "second")
+        expect(page.locator("textarea")).to_have_value("typed")
+        root.user_delete("pay")
+        log_in(page, "guest", "password of guest")
+        expect(page.locator("main")).to_contain_text("You do not have permission")
+        expect(page.locator("dialog")).to_have_count(0)
+        show(page, "#/incidents")
+        expect(page.locator("main")).to_contain_text("No incident was found in the events that this view covers.")
+
+
+def test_a_login_over_tls_shows_keys_and_outlasts_a_reload(browser: Browser, tmp_path: Path) -> None:
+    nodes = SecuredCluster(tmp_path, 1, token_life_s=TTL_S)
+    node = nodes["n1"]
+    # The browser has no certificate of its own.
+    node.flags = tuple(flag for flag in node.flags if not flag.startswith(("--client-cert-auth", "--trusted-ca-file")))
+    try:
+        nodes.start()
+        nodes.put("greeting", b"hello")
+        with page_at(browser, f"https://{node.endpoint}/ui#/keys?key=greeting", ignore_https_errors=True) as page:
+            log_in(page, USER, "wrong")
+            expect(page.locator("main")).to_contain_text("The user or the password is wrong.")
+            log_in(page, USER, PASSWORD)
+            expect(page.locator("pre.value")).to_have_text("hello")
+            with page.expect_websocket() as opened:
+                page.reload()
+            assert opened.value.url.startswith("wss://")
+            expect(page.locator("pre.value")).to_have_text("hello")
+    finally:
+        nodes.cleanup()
+
+
+def test_names_that_differ_look_different(page: Page, client: coord.BlockingClient) -> None:
+    client.put_many({b"alike/\xff": b"", rb"alike/\xff": b""})
+    show(page, "#/keys?key=alike/two%20%20spaces")
+    expect(page.locator("a.row[title^=alike]")).to_have_text([r"\\xff", r"\xff"])
+    assert page.locator(".chosen h2").inner_text() == "alike/two  spaces"
 
 
 def test_keys_values_and_names_stay_text(page: Page, nodes: ProcessCluster) -> None:
@@ -495,6 +517,17 @@ def test_the_runs_of_a_job_are_shown(page: Page, client: coord.BlockingClient) -
             session.once("migrate", look_and_lose, id="v2")
     rows.get_by_role("link").click()
     expect(rows).to_have_text([re.compile("v2.*lost"), re.compile("v1.*succeeded")])
+
+
+def test_the_keys_of_nested_queues_are_not_counted(page: Page, client: coord.BlockingClient) -> None:
+    client.queue("outer").put(b"")
+    (item,) = client.range("outer/", prefix=True)
+    client.put_many({item.key[:-3] + b"%03x" % number: b"" for number in range(120)})
+    for nested in ("1", "bulk"):
+        client.queue(f"outer/{nested}").put(b"")
+    client.put("outer/config", b"")
+    show(page, "#/locks?prefix=outer")
+    expect(page.locator("[aria-label=Queues] [data-title=Waiting]")).to_have_text(["121", "1", "1"])
 
 
 def test_the_items_of_a_queue_are_counted_and_not_reverted(page: Page, client: coord.BlockingClient) -> None:

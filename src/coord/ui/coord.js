@@ -131,12 +131,15 @@ class Client {
     return this.#call("request", method, args, { timeoutMs, signal });
   }
 
-  /** Calls `onEvents(events, revision)` once for each revision that changes the key. Returns `{cancel()}`. */
-  watch(key, { prefix = false, startRevision = 0, onEvents, onError = report, ...unknown }) {
+  /**
+   * Calls `onEvents(events, revision)` once for each revision that changes the key, and `onRetry(error)` each time the
+   * node cannot serve the watch for now. Returns `{cancel()}`.
+   */
+  watch(key, { prefix = false, startRevision = 0, onEvents, onRetry, onError = report, ...unknown }) {
     refuse(unknown);
     if (typeof onEvents !== "function") throw new TypeError("a watch needs the function onEvents");
     if (this.state === "closed") throw new CoordError("Canceled", this.reason);
-    const watch = { keys: interval(key, prefix), next: startRevision, onEvents, onError };
+    const watch = { keys: interval(key, prefix), next: startRevision, onEvents, onRetry, onError };
     this.#startWatch(watch);
     return { cancel: () => this.#stopWatch(watch) };
   }
@@ -258,16 +261,17 @@ class Client {
       watch.isCreated = watch.id === id;
     } catch (error) {
       if (this.#watches.get(id) !== watch) return;
-      if (error.code === "Unavailable") this.#retryWatch(watch);
+      if (error.code === "Unavailable") this.#retryWatch(watch, error);
       else this.#endWatch(watch, error);
     }
   }
 
-  async #retryWatch(watch) {
+  async #retryWatch(watch, error) {
     const id = watch.id;
     watch.isCreated = false;
     // Reconnect, because another node may have a leader. With only one endpoint, reconnecting would not help.
     if (this.#options.hasChoice) this.#connection.close("the node cannot serve a watch");
+    guarded(watch.onRetry, error);
     await sleep(PAUSE_MS_MAX / 2);
     if (this.#watches.has(id)) this.#startWatch(watch);
   }
@@ -299,7 +303,7 @@ class Client {
         this.#endWatch(watch, new CoordError("OutOfRange", "the revision is compacted", ["Compacted", revision]));
       } else if (kind === CANCELED) {
         const error = new CoordError("Aborted", detail);
-        if (error.refusal === "NoLeader" || error.refusal === "ServerStopped") this.#retryWatch(watch);
+        if (error.refusal === "NoLeader" || error.refusal === "ServerStopped") this.#retryWatch(watch, error);
         else this.#endWatch(watch, error);
       }
     }

@@ -69,11 +69,16 @@ export async function ownerOf(key) {
   for (const { index } of text.matchAll(/\//g)) {
     const name = text.slice(0, index), rest = text.slice(index + 1);
     if (QUEUE_KEY.test(rest) && ((await exists(`${name}${MARKER}queue`)) || (await exists(`${name}/${MARKER}queue`)))) return { kind: "queue", name };
-    if (rest.startsWith("once/") && ((await exists(`${name}/once/${MARKER}job`)) || ((await exists(INDEX + name)) && (await exists(`${name}/once/runs`))))) {
-      return { kind: "job", name };
-    }
+    if (rest.startsWith("once/") && (await isJob(name))) return { kind: "job", name };
   }
-  return null;
+  // A marker, or an entry in the index of jobs, belongs to what it declares.
+  const queue = QUEUE.exec(text)?.[1], job = text.startsWith(INDEX) && text.slice(INDEX.length);
+  if (queue !== undefined && (await exists(text))) return { kind: "queue", name: queue };
+  return job && (await exists(text)) && (await isJob(job)) ? { kind: "job", name: job } : null;
+}
+
+async function isJob(name) {
+  return (await exists(`${name}/once/${MARKER}job`)) || ((await exists(INDEX + name)) && (await exists(`${name}/once/runs`)));
 }
 
 async function exists(name) {

@@ -11,22 +11,26 @@ const whole = new Intl.NumberFormat("en");
 const short = new Intl.NumberFormat("en", { notation: "compact", maximumSignificantDigits: 3 });
 const rough = new Intl.NumberFormat("en", { maximumSignificantDigits: 3, maximumFractionDigits: 1, roundingPriority: "lessPrecision" });
 
-/** Returns a name or a key on one line. What is not printable is escaped: `\xff`, `\u202e`. */
+/**
+ * Returns a name or a key on one line. What is not printable is escaped: `\xff`, `\u202e`. A key's own backslashes are
+ * doubled, so that they cannot pass for such an escape.
+ */
 export function printable(name) {
-  return (typeof name === "string" ? name : lenient(name)).replace(HIDDEN, escapeCharacter);
+  return (typeof name === "string" ? name : lenient(name, (text) => text.replaceAll("\\", "\\\\"))).replace(HIDDEN, escapeCharacter);
 }
 
-export function escapeCharacter(character) {
+function escapeCharacter(character) {
   const code = character.codePointAt(0);
   return { 9: "\\t", 10: "\\n", 13: "\\r" }[code] ?? (code < 128 ? `\\x${hex(code, 2)}` : `\\u${hex(code, 4)}`);
 }
 
-/** Returns bytes as text, with escapes for what is not UTF-8. */
-export function lenient(bytes) {
-  const binary = () => Array.from(bytes, (byte) => String.fromCharCode(byte)).join("");
-  return strict(bytes) ?? binary().replace(UTF8, (part) => {
-    const some = Uint8Array.from(part, (character) => character.charCodeAt(0));
-    return strict(some) ?? Array.from(some, (byte) => `\\x${hex(byte, 2)}`).join("");
+/** Returns bytes as text, with escapes for what is not UTF-8. The valid parts are passed through `convert`. */
+export function lenient(bytes, convert = (text) => text) {
+  const all = strict(bytes);
+  if (all !== null) return convert(all);
+  return Array.from(bytes, (byte) => String.fromCharCode(byte)).join("").replace(UTF8, (part) => {
+    const some = Uint8Array.from(part, (character) => character.charCodeAt(0)), text = strict(some);
+    return text === null ? Array.from(some, (byte) => `\\x${hex(byte, 2)}`).join("") : convert(text);
   });
 }
 

@@ -1,6 +1,6 @@
 // The frame around the views: navigation, the state of the connection, and the keyboard.
 
-import { changeDialog, isEdited } from "../views/change.js";
+import { changeDialog, dropUnlessEdited, isEdited } from "../views/change.js";
 import { clientsView } from "../views/clients.js";
 import { clusterView } from "../views/cluster.js";
 import { incidentsView } from "../views/incidents.js";
@@ -14,7 +14,7 @@ import { loginForm } from "./login.js";
 import { memberPages, pageOf } from "./methods.js";
 import { badge, notice, state } from "./parts.js";
 import { currentRoute, link } from "./route.js";
-import { logOut, session, startSession } from "./session.js";
+import { logOut, probeNode, session, startSession } from "./session.js";
 
 const VIEWS = [
   { view: "cluster", title: "Cluster", icon: "cluster", render: clusterView },
@@ -32,13 +32,14 @@ function draw() {
   // Load the member list in advance, once per connection. If this node goes down, the page can then link to the other
   // members.
   const members = session.needsLogin === false ? live("members", memberPages).data : [];
+  if (session.needsLogin === false) probeNode();
   patch(document.getElementById("app"), [
     h("button.skip", { onclick: () => document.querySelector("main").focus() }, "Skip to the content"),
     topBar(chosen),
     h(".banner", { role: "alert" }, session.lostAtMs > 0 && disconnected(members ?? [])),
     h("main", { key: route.view, tabindex: -1, class: session.lostAtMs > 0 && "old" },
       !session.needsLogin && h("h1.unseen", title), content(chosen, route)),
-    !session.needsLogin && (route.view === "keys" || isEdited()) && changeDialog(),
+    !session.needsLogin && changeDialog(),
   ]);
 }
 
@@ -104,6 +105,9 @@ function onKey(event) {
 
 startSession();
 onDraw(draw);
-addEventListener("hashchange", redraw);
+addEventListener("hashchange", () => {
+  dropUnlessEdited();
+  redraw();
+});
 addEventListener("beforeunload", (event) => isEdited() && event.preventDefault());
 addEventListener("keydown", onKey);

@@ -1,9 +1,10 @@
 // The page's single client connection, and the state of the login.
 
 import { connect } from "../coord.js";
-import { forgetAll, redraw, setActive } from "./live.js";
+import { forgetAll, live, redraw, setActive } from "./live.js";
 
 const AUTH_STATUS = 60;
+const PROBE_INTERVAL_MS = 5000;
 /**
  * The name under which the login token is kept in `sessionStorage`, which is cleared with the tab. A cookie would be
  * sent to every port of this host. The name includes the page's path, so nodes behind one proxy have separate logins.
@@ -38,6 +39,14 @@ export async function logIn(user, password) {
 export function logOut() {
   storage()?.removeItem(LOGIN_ITEM);
   location.reload();
+}
+
+/**
+ * Asks the node something cheap every few seconds. A frozen node keeps its connection open, so the page notices it only
+ * by an unanswered request, and a view may send none for a long time.
+ */
+export function probeNode() {
+  live("probe", () => session.client.request(AUTH_STATUS), { everyMs: PROBE_INTERVAL_MS });
 }
 
 /** Sends a request, and resolves to its result. If the node demands a login, the login form is shown. */

@@ -2,6 +2,7 @@
 // is still at the revision that the user saw.
 
 import { bytes, compare, op } from "../coord.js";
+import { ownerOf } from "../page/catalog.js";
 import { h } from "../page/dom.js";
 import { printable, sentence } from "../page/format.js";
 import { redraw, refreshAll } from "../page/live.js";
@@ -9,12 +10,14 @@ import { notice } from "../page/parts.js";
 import { linkToKey } from "../page/route.js";
 import { checked, session } from "../page/session.js";
 import { diff } from "./diff.js";
+import { OF_LOCK, isOfLock, revertRefusal } from "./refusals.js";
 import { brokenJson, editorFor } from "./value.js";
 
 const NOTHING = new Uint8Array();
 /**
  * The change in progress, or null. Its `pair` is the version of the key that the user saw, or null if there was none.
- * Its `value` is the new value: null for a delete, and undefined while the user is still editing.
+ * After a conflict, `pair` is the newer version, `base` is still the one that the change began with, and `conflict` says
+ * what happened. Its `value` is the new value: null for a delete, and undefined while the user is still editing.
  */
 let change = null;
 
@@ -31,17 +34,22 @@ export function remove(pair) {
 }
 
 export function revert(key, pair, version) {
-  begin({ verb: "Revert", key, pair, value: version.value });
+  begin({ verb: "Revert", key, pair, version, value: version.value });
 }
 
 function begin(chosen) {
-  change = { pair: null, problem: "", original: chosen.editor?.text, ...chosen };
+  change = { pair: null, base: chosen.pair, conflict: "", problem: "", user: session.client.user, original: chosen.editor?.text, ...chosen };
   redraw();
 }
 
 /** Returns whether the user has typed something that is not saved. */
 export function isEdited() {
   return Boolean(change && (change.name || change.editor?.text !== change.original));
+}
+
+/** Drops a change into which nothing was typed, so that its dialog does not follow the user to another key. */
+export function dropUnlessEdited() {
+  if (!isEdited()) change = null;
 }
 
 function end() {
@@ -75,22 +83,39 @@ function keepEditing() {
   redraw((change.isLeaving = false));
 }
 
+function backToEditor() {
+  if (change.isBusy) return;
+  Object.assign(change, { value: undefined, problem: "" });
+  // The user may now choose another name, to which the clash with an existing key does not apply.
+  if (change.name !== undefined) Object.assign(change, { pair: null, conflict: "" });
+  redraw();
+}
+
 export function changeDialog() {
+  // A change holds a key's value, which the next user of this tab may have no right to see.
+  if (session.client.user && session.client.user !== change?.user) change = null;
   if (!change) return null;
-  const { verb, key, pair, editor, value, problem, isBusy } = change, isEditing = value === undefined;
+  const { verb, key, pair, base, editor, value, conflict, problem, isBusy } = change, isEditing = value === undefined;
   const broken = pair && value && brokenJson(pair.value, value);
   return h("dialog", { mounted: (dialog) => dialog.showModal(), oncancel: leave, onclose, "aria-labelledby": "change" },
     h("form", { onsubmit },
-      h("h2", { id: "change" }, isEditing ? (pair ? "Edit " : "New key") : `${verb} `, (pair || !isEditing) && h("span.mono", printable(key)), !isEditing && "?"),
-      isEditing ? fields() : diff(pair?.value ?? NOTHING, value ?? NOTHING),
+      h("h2", { id: "change" }, isEditing ? (base ? "Edit " : "New key") : `${verb} `, (base || !isEditing) && h("span.mono", printable(key)), !isEditing && "?"),
+      isEditing ? fields() : diff(pair?.value ?? null, value),
       !isEditing && h("p.muted", pair ? `The change is made only if the key is still at revision ${pair.modRevision}.` : "The change is made only if the key does not exist.",
         pair?.lease > 0 && (value ? " It keeps its lease." : " The key has a lease, so deleting it may take a lock away from a client.")),
-      h("div", { role: "alert" }, problem && notice("bad", problem),
+      h("div", { role: "alert" },
+        conflict && notice("bad", conflict, isEditing
+          ? " Your text does not include that change, which is shown below."
+          : " Nothing was changed. The preview above shows what your change would do now."),
+        !isEditing && value && base?.lease > 0 && !(pair?.lease > 0) && !isOfLock(base)
+          && notice("warn", "The key had a lease, but is now saved without one. It will exist until it is deleted."),
+        problem && notice("bad", problem),
         broken && notice("warn", `The current value is valid JSON, but the new value is not. ${sentence(broken)}`)),
+      isEditing && conflict && diff(base.value, pair?.value ?? null),
       change.isLeaving ? discardQuestion() : h(".actions",
         h("button", { type: "button", onclick: leave, autofocus: !editor }, "Cancel"),
-        editor && !isEditing && h("button", { type: "button", onclick: () => redraw((change.value = undefined)) }, "Back"),
-        h("button.primary", { class: (value === null || broken) && "danger", "aria-disabled": Boolean(isBusy), onclick: once, onkeydown: once },
+        editor && !isEditing && h("button", { type: "button", onclick: backToEditor }, "Back"),
+        h("button.primary", { class: (value === null || broken || (conflict && !isEditing)) && "danger", "aria-disabled": Boolean(isBusy), onclick: once, onkeydown: once },
           isEditing ? "Review" : broken ? `${verb} anyway` : verb))));
 }
 
@@ -133,11 +158,23 @@ async function onsubmit(event) {
 }
 
 /**
+ * Resolves to why a change may not be made, or to "". This is checked just before the write, because the key may have
+ * got a lease, or its queue may have been created, since the dialog was opened.
+ */
+async function refusalOf({ key, pair, base, version, value }) {
+  if (version) return revertRefusal(await checked(ownerOf(key)), pair, version);
+  // Without its lease, the key of a released lock would block etcd's clients for ever.
+  return value && !pair && isOfLock(base) ? OF_LOCK : "";
+}
+
+/**
  * Runs the change as a transaction, and resolves to true on success. After a conflict, the dialog shows the diff
  * against the key's new version, and the user must confirm again to overwrite it.
  */
 async function apply(mine) {
   const { key, pair, value } = mine;
+  mine.problem = await refusalOf(mine);
+  if (mine.problem || change !== mine) return false;
   const { succeeded, results } = await checked(session.client.txn({
     compares: [compare(key, "modRevision", "=", pair?.modRevision ?? 0)],
     success: [value === null ? op.delete(key) : op.put(key, value, { keepLease: Boolean(pair) })],
@@ -147,6 +184,6 @@ async function apply(mine) {
   if (succeeded) return true;
   mine.pair = results[0].pairs[0] ?? null;
   const what = mine.pair ? `wrote this key at revision ${mine.pair.modRevision}` : "deleted this key";
-  mine.problem = `Conflict: another client ${what} in the meantime. Nothing was changed. The preview above shows what your change would do now.`;
+  mine.conflict = mine.name !== undefined && !pair ? "This key already exists." : `Conflict: another client ${what} in the meantime.`;
   return false;
 }

@@ -1,7 +1,7 @@
 // Shows a line-by-line diff of two values.
 
 import { h } from "../page/dom.js";
-import { count } from "../page/format.js";
+import { count, printable } from "../page/format.js";
 import { hexLines, indented, textOf } from "./value.js";
 
 const CONTEXT_LINES = 3;
@@ -11,9 +11,17 @@ const LINES_MAX = 2000;
  * as removed and then added.
  */
 const PAIRS_MAX = 1_000_000;
+const NOTHING = new Uint8Array();
 const made = new WeakMap();
 
+/** Each of the two values is null if the key does not exist at that time. */
 export function diff(before, after) {
+  if (before && after) return diffOfValues(before, after);
+  if (before?.length || after?.length) return diffOfValues(before ?? NOTHING, after ?? NOTHING);
+  return h("p.note", before ? "The key is deleted. Its value was empty." : after ? "The key is created with an empty value." : "The key does not exist.");
+}
+
+function diffOfValues(before, after) {
   if (made.get(after)?.before !== before) made.set(after, { before, view: render(changes(...linesOf(before, after))) });
   return made.get(after).view;
 }
@@ -59,6 +67,11 @@ function commonLengths(old, now) {
   return lengths;
 }
 
+/** Escapes invisible characters, such as a carriage return. Otherwise a removed and an added line could look the same. */
+function visible(line) {
+  return line.split("\t").map(printable).join("\t");
+}
+
 function render(lines) {
   const isChange = ([sign]) => sign !== " ";
   if (!lines.some(isChange)) return h("p.note", "The values are equal.");
@@ -68,6 +81,6 @@ function render(lines) {
     else if (rows.at(-1)?.[0] !== "⋯") rows.push(["⋯", ""]);
   });
   return h("pre.diff", { tabindex: 0 },
-    rows.slice(0, LINES_MAX).map(([sign, line]) => h({ "+": "ins", "−": "del" }[sign] ?? "span", `${sign} ${line}`)),
+    rows.slice(0, LINES_MAX).map(([sign, line]) => h({ "+": "ins", "−": "del" }[sign] ?? "span", `${sign} ${visible(line)}`)),
     rows.length > LINES_MAX && h("span", `⋯ and ${count(rows.length - LINES_MAX, "more line")}`));
 }

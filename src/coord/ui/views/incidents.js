@@ -18,7 +18,7 @@ export function incidentsView(route) {
       silentMembers(found.silent, "The events"),
       found.unseen.length > 0 && notice("warn", printable(found.unseen.join(" "))),
       all.length === 0
-        ? found.warnings.length === 0 && card("Incidents", "", state("good", "No incident", found.unseen.length > 0 ? "No incident was found, but the warning above says which events could not be read." : "The recent events of the members show nothing wrong."))
+        ? found.warnings.length === 0 && card("Incidents", "", state("good", "No incident", found.unseen.length > 0 ? "No incident was found in the events that this view covers." : "The recent events of the members show nothing wrong."))
         : [card("Time line", found.more ? `the newest ${all.length}` : count(all.length, "incident"), timeLine(all, members, source.timeMs, route.show)),
           card("Incidents", "newest first", h("ol.incidents", all.toReversed().map((one) => entry(one, one.id === route.show))))],
       others("Changes", found.changes),

@@ -1,6 +1,6 @@
 // The panel for one key: its current value, updated live, and its history with a diff between any two versions.
 
-import { keyOf, ownerOf } from "../page/catalog.js";
+import { ownerOf } from "../page/catalog.js";
 import { h } from "../page/dom.js";
 import { hex, printable, size } from "../page/format.js";
 import { live } from "../page/live.js";
@@ -10,14 +10,17 @@ import { escapeKey, linkWith, replaceRoute, unescapeKey } from "../page/route.js
 import { checked, session } from "../page/session.js";
 import { edit, remove, revert } from "./change.js";
 import { diff } from "./diff.js";
+import { revertRefusal } from "./refusals.js";
 import { formatsOf, showValue } from "./value.js";
 
 const PAGE = 20;
 
 export function keyPanel(route) {
   const key = unescapeKey(route.key);
+  // A node that is cut off sends no events. So read the key again when its watch is interrupted: if that read fails, the
+  // value is marked as out of date.
   const watch = ({ revision }, changed) =>
-    session.client.watch(key, { startRevision: revision + 1, onEvents: changed, onError: changed }).cancel;
+    session.client.watch(key, { startRevision: revision + 1, onEvents: changed, onRetry: changed, onError: changed }).cancel;
   const source = live(`key ${route.key}`, () => checked(session.client.range(key)), { everyMs: 1000, watch });
   return [
     h("a.back", { href: linkWith({ key: "", from: "", to: "", until: "", as: "" }) }, "‹ All keys"),
@@ -58,8 +61,9 @@ function versionAt(key, revision, listed) {
 }
 
 function comparison(from, to, isChosen) {
+  const stored = ({ version, value }) => (version ? value : null);
   return loaded(to, (after) => loaded(from, (before) => (before && after
-    ? h(".compared", h("p.muted", `From revision ${before.modRevision} to ${after.modRevision}`), diff(before.value, after.value))
+    ? h(".compared", h("p.muted", `From revision ${before.modRevision} to ${after.modRevision}`), diff(stored(before), stored(after)))
     : isChosen && h("p.note", "The history has no such version to compare."))));
 }
 
@@ -76,7 +80,9 @@ function versions({ versions: all, next, compacted }, key, pair, route) {
     "aria-label": `Compare ${name} revision ${one.modRevision}`, onchange: () => replaceRoute({ [name]: one.modRevision }) });
   const change = ({ version }) => (version === 0 ? badge("deleted", "bad") : version === 1 ? badge("created", "good", "plus") : badge("changed"));
   const owner = live(`owner ${route.key}`, () => ownerOf(key), { inputs: all[0].modRevision }).data;
-  const canRevert = (one) => !session.isReadOnly && owner === null && one.version > 0 && one.modRevision !== pair?.modRevision;
+  const canRevert = (one) => !session.isReadOnly && owner !== undefined && one.version > 0 && one.modRevision !== pair?.modRevision
+    && !revertRefusal(owner, pair, one);
+  const refusals = new Set(all.filter((one) => one.version > 0).map((one) => revertRefusal(owner, pair, one)));
   return [
     comparison(from, to, Boolean(route.from || route.to)),
     table([
@@ -88,8 +94,7 @@ function versions({ versions: all, next, compacted }, key, pair, route) {
       { title: "Size", class: "number", cell: (one) => (one.version ? size(one.value.length) : NONE) },
       { title: "Action", class: "number", cell: (one) => canRevert(one) && h("button.small", { onclick: () => revert(key, pair, one) }, "Revert to this") },
     ], all, (one) => one.modRevision),
-    owner && h("p.note", `This key belongs to the ${owner.kind} “${printable(keyOf(owner.name))}”, so it cannot be reverted on this page. `,
-      "“coord revert --with-queues-and-jobs” can revert it, but may repeat or lose work."),
+    h("div", [...refusals].map((refusal) => refusal && h("p.note", refusal))),
     footer,
   ];
 }
