@@ -406,6 +406,42 @@ def test_in_every_order_all_are_told_exactly_if_one_has_not_finished(seed: int) 
     assert node.rig.keys() == [], "the next use removes what the dead have left"
 
 
+@pytest.mark.parametrize("kept_since", ["the start", "the round", "its end"])
+@pytest.mark.parametrize("fate", ["is of 1.0", "fails"])
+def test_the_history_tells_a_party_of_1_0_that_left_unseen_from_one_that_failed(fate: str, kept_since: str) -> None:
+    node = MachineNode()
+    slow, fast = (a_party(node, number, 2) for number in range(2))
+    told: dict[Party, bool] = {}
+    waiting = RecipeStepper(node, live(node, slow, "finishes", set(), told))
+    waiting.go_on()
+    # The fast party comes and goes between two reads of the slow one.
+    RecipeStepper(node, live(node, fast, fate, set(), told)).go_on()
+    assert node.rig.keys() == [slow.key, b"step-1/party/round"]
+    if kept_since != "the start":
+        node.rig.write(Op.COMPACT, node.rig.machine.revision - (kept_since == "the round"))
+    waiting.go_on()
+    assert (waiting.is_done, waiting.error) == (True, None)
+    assert told == {slow: fate == "fails" or kept_since == "its end"}, "without history, it counts as failed"
+    assert node.rig.keys() == []
+
+
+def test_a_party_of_1_0_that_left_just_before_its_round_was_written_counts_as_finished() -> None:
+    node = MachineNode()
+    slow, old, last = (a_party(node, number, 3) for number in range(3))
+    told: dict[Party, bool] = {}
+    waiting = RecipeStepper(node, live(node, slow, "finishes", set(), told))
+    waiting.go_on()
+    node.guarded(None, Op.PUT, [old.key, b"", old.lease_deadline.lease])
+    beginning = RecipeStepper(node, live(node, last, "finishes", set(), told))
+    while not begins_round(beginning.step.request):
+        beginning.go()
+    node.expire(old.lease_deadline.lease)
+    for one in beginning, waiting, beginning:
+        one.go_on()
+    assert [(one.is_done, one.error) for one in (waiting, beginning)] == 2 * [(True, None)]
+    assert told == {slow: False, last: False}
+
+
 @pytest.mark.parametrize("order", ["oldest first", "newest first", "shuffled"])
 @pytest.mark.parametrize("last_fate", ["finishes", "dies"])
 def test_a_party_makes_no_more_requests_in_a_crowd(order: str, last_fate: str) -> None:
