@@ -262,6 +262,39 @@ def test_a_command_that_ends_by_itself_may_leave_a_daemon(capfd) -> None:
     assert "these processes are still running" in capfd.readouterr().err
 
 
+HIDES_PROCESSES = """
+import io, os, runpy, sys
+
+def open_own(path, *arguments, **options):
+    if not path.endswith("/children"):
+        raise PermissionError
+    pids = []
+    for name in filter(str.isdigit, os.listdir("/proc")):
+        try:
+            with open(f"/proc/{name}/stat", "rb") as file:
+                pids += [name] * (int(file.read().rpartition(b")")[2].split()[1]) == os.getpid())
+        except (OSError, IndexError):
+            pass
+    return io.BytesIO(" ".join(pids).encode())
+
+sys.argv = sys.argv[4:]
+runpy.run_path(sys.argv[0], {"open": open_own}, "__main__")
+"""
+
+
+def test_a_daemon_that_proc_hides_is_not_waited_for_but_a_hidden_leftover_is(tmp_path: Path, capfd) -> None:
+    """The guardian sees /proc as with the mount option `hidepid`, which only root could set."""
+    script = f"setsid sleep {2 * WAIT_S} & echo $!; (sleep 0.3; touch {tmp_path}/uploaded) &"
+    with RunningGuardian("sh", "-c", script, under=[sys.executable, "-c", HIDES_PROCESSES]) as running:
+        pid = int(running.process.stdout.readline())
+        try:
+            assert running.ended() == (0, False)
+            assert (tmp_path / "uploaded").exists()
+        finally:
+            assert guardian.kill(pid, signal.SIGKILL)
+    assert f"these processes are still running: ?[{pid}]" in capfd.readouterr().err
+
+
 def test_a_lock_that_is_lost_during_the_wait_ends_the_leftovers() -> None:
     with RunningGuardian("sh", "-c", "sleep 600 &") as running:
         running.line("waiting")

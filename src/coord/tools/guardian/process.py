@@ -78,6 +78,20 @@ class Process:
         self.parent, self.group, self.session = map(int, numbers)
 
 
+class HiddenChild(Process):
+    """A child that /proc does not show. Raises `OSError` if it has gone.
+
+    With the mount option `hidepid`, /proc hides the processes of other users, and those that forbid debugging, such as
+    `ssh-agent`. Without its session, such a daemon would be waited for forever.
+    """
+
+    def __init__(self, pid: int) -> None:
+        self.pid = pid
+        self.label = f"?[{pid}]"
+        self.state = b"Z" if os.waitid(os.P_PID, pid, os.WEXITED | os.WNOHANG | os.WNOWAIT) else b"?"
+        self.parent, self.group, self.session = os.getpid(), os.getpgid(pid), os.getsid(pid)
+
+
 def set_subreaper(is_on: bool) -> bool:
     """Become the parent of orphaned descendants, or stop that. Return whether `descendants` works on this system."""
     try:
@@ -94,6 +108,7 @@ def set_subreaper(is_on: bool) -> bool:
 def descendants() -> list[Process]:
     """Return all descendants of the current process, with parents before their children."""
     children: dict[int, list[Process]] = {}
+    own = _child_pids()
     for name in filter(str.isdigit, os.listdir("/proc")):
         try:
             one = Process(int(name))
@@ -101,9 +116,23 @@ def descendants() -> list[Process]:
             continue
         children.setdefault(one.parent, []).append(one)
     found = children.pop(os.getpid(), [])
+    for pid in own - {one.pid for one in found}:
+        try:
+            found.append(HiddenChild(pid))
+        except OSError:
+            continue
     for one in found:
         found.extend(children.pop(one.pid, ()))
     return found
+
+
+def _child_pids() -> set[int]:
+    """Return the pids of the current process's children, or none if the kernel was built without that list."""
+    try:
+        with open(f"/proc/self/task/{os.getpid()}/children", "rb") as file:
+            return set(map(int, file.read().split()))
+    except OSError:
+        return set()
 
 
 def without(processes: list[Process], pids: set[int]) -> list[Process]:
