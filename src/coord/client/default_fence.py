@@ -126,6 +126,7 @@ def _leave_to_threads() -> None:
     The loss has cancelled the block, but not a `to_thread` that the block was waiting for, which must stay fenced. That
     thread has a copy of the context, which nobody can find or tell from other copies. So the block keeps counting, and
     is removed from all other contexts instead. The tasks, and the threads that they start later, then write freely.
+    Looking only at which thread writes would not do, because with the async client a thread writes through a task.
     """
     _forget_lost()
     if _passes.contexts <= _CROWD:
@@ -168,15 +169,18 @@ class _Default(NamedTuple):
 class Fencing:
     """Provides the fence for each request of one call. Create it in the caller's context; any thread may then use it.
 
-    With `as_compare`, even a fence that the caller gave adds no allowance beyond a quota.
+    With `as_compare`, even a fence that the caller gave adds no allowance beyond a quota. A call that waits before its
+    first write passes as `blocks` those in which it began, so that a loss meanwhile does not leave it unfenced.
     """
 
     __slots__ = ("_as_compare", "_blocks", "_driver", "_given", "fences")
 
-    def __init__(self, driver: AnyDriver, given: Given, *, as_compare: bool = False) -> None:
+    def __init__(
+        self, driver: AnyDriver, given: Given, *, as_compare: bool = False, blocks: Sequence[FencedBlock] = ()
+    ) -> None:
         self._driver = driver
         self._given = None if given is False else given
-        self._blocks = blocks_around(driver) if given is None else ()
+        self._blocks = (blocks or blocks_around(driver)) if given is None else ()
         self._as_compare = as_compare
         self.fences: AllFences | None = None
         """The fence for the next request. A job's run has counted it as a write that must be acknowledged."""

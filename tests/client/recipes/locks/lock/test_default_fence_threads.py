@@ -214,3 +214,89 @@ def test_such_a_thread_is_fenced_with_the_async_client_too_but_a_callback_is_not
     with served() as (_, listener), a_client(listener) as other:
         asyncio.run(main(listener.endpoint, other))
         assert keys_of(other) == ["timer"]
+
+
+@pytest.mark.parametrize("on_trio", [False, True], ids=["asyncio", "trio"])
+def test_a_coroutine_that_such_a_thread_runs_during_the_loss_stays_fenced(clients, on_trio):
+    client, other = clients
+    to_thread = partial(trio.to_thread.run_sync, abandon_on_cancel=True) if on_trio else asyncio.to_thread
+    has_ended, is_done = threading.Event(), threading.Event()
+
+    async def save(key):
+        other.delete(key)
+        await to_thread(has_ended.wait, 5)
+        try_put(client, "coroutine")
+        is_done.set()
+
+    def on_asyncio(loop, key):
+        asyncio.run_coroutine_threadsafe(save(key), loop).result(5)
+
+    async def main():
+        work = partial(trio.from_thread.run, save) if on_trio else partial(on_asyncio, asyncio.get_running_loop())
+        with suppress(LockLost):
+            async with client.lock("a") as lock:
+                await to_thread(work, lock.key)
+        has_ended.set()
+        assert await to_thread(is_done.wait, 5)
+
+    trio.run(main) if on_trio else asyncio.run(main())
+    assert keys_of(other) == []
+
+
+def test_a_timer_that_is_due_at_the_loss_is_not_fenced_afterwards(clients):
+    client, other = clients
+
+    async def main():
+        loop = asyncio.get_running_loop()
+        is_due, is_done = loop.create_future(), asyncio.Event()
+
+        def tick():
+            try_put(client, "timer")
+            is_done.set()
+
+        with suppress(LockLost), client.lock("a") as lock:
+            other.delete(lock.key)
+            assert lock.lost.wait(5)
+            # The task wakes up in the loop's next turn but one, just before the timer that is due in the same turn.
+            loop.call_soon(is_due.set_result, None)
+            loop.call_soon(loop.call_later, 0, tick)
+            await is_due
+        await is_done.wait()
+
+    asyncio.run(main())
+    assert keys_of(other) == ["timer"]
+
+
+def test_a_loss_is_reported_on_a_loop_whose_selector_is_of_another_kind(clients):
+    """The default loop of Windows is such a loop."""
+    client, other = clients
+
+    async def main():
+        with pytest.MonkeyPatch.context() as patch, client.lock("a") as lock:
+            patch.setattr(asyncio.get_running_loop(), "_selector", object())
+            other.delete(lock.key)
+            lock.lost.wait(5)
+
+    with pytest.raises(LockLost):
+        asyncio.run(main())
+
+
+@pytest.mark.parametrize("is_lost", [False, True], ids=["released", "lost"])
+def test_an_update_that_began_in_a_block_is_refused_only_after_a_loss(clients, is_lost):
+    client, other = clients
+    has_begun, has_ended = threading.Event(), threading.Event()
+
+    def change(_):
+        has_begun.set()
+        has_ended.wait(5)
+        return b""
+
+    with suppress(LockLost), client.lock("a") as lock:
+        thread, raised = in_thread(partial(contextvars.copy_context().run, client.update, "k/update", change))
+        assert has_begun.wait(5)
+        if is_lost:
+            other.delete(lock.key)
+            assert lock.lost.wait(5)
+    has_ended.set()
+    ended(thread)
+    assert (keys_of(other), list(map(type, raised))) == (([], [LockLost]) if is_lost else (["update"], []))
