@@ -126,6 +126,27 @@ def test_after_a_compaction_puts_go_on_and_a_delete_stops(two: Two) -> None:
     two.check_refuses(b"19")
 
 
+@pytest.mark.parametrize("is_running", [False, True])
+def test_a_compaction_that_took_no_mirrored_change_stops_no_later_delete(two: Two, is_running: bool) -> None:
+    def compact_and_delete() -> None:
+        two.source.history += [{}] * 9
+        two.source.compacted = two.source.newest
+        two.source.history.append({b"05": None})
+
+    if not is_running:
+        compact_and_delete()
+    two.run(two.once(lambda: is_running and two.is_following(), compact_and_delete))
+    assert b"05" not in two.target.values()
+    assert two.target.values() == two.source.values()
+
+
+def test_a_delete_in_the_very_revision_of_the_compaction_stops(two: Two) -> None:
+    two.source.history += [{}, {b"05": None}]
+    two.source.compacted = two.source.newest
+    two.source.history.append({})
+    two.check_refuses(b"05")
+
+
 @pytest.mark.parametrize("is_replacing", [False, True])
 @pytest.mark.parametrize("foreign", [{}, *FOREIGN])
 def test_a_running_mirror_decides_before_its_first_write(two: Two, foreign: Changes, is_replacing: bool) -> None:

@@ -228,6 +228,8 @@ class Mirror:
                     with suppress(Compacted):
                         verification.check_equal()
                         return _Clearance(at, revision if verification.has_lease_effects else 0)
+                    if verification.equals_oldest(revision):
+                        return _Clearance(at, revision)
                 verification.check_harmless(revision)
                 return _Clearance(at, revision)
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 from base64 import b64decode
+from bisect import bisect_left
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from itertools import islice, takewhile
@@ -59,6 +60,21 @@ class Verification:
             "somebody else has written to the target, or the source was set up anew: these keys of the target differ "
             f"from the source's revision {self.checkpoint.revision}, where the mirror left off",
         )
+
+    def equals_oldest(self, revision: int) -> bool:
+        """Return True if the target equals the oldest revision that the source still has, up to `revision`.
+
+        The compaction has then taken no change that the target lacks. That is usual if only other keys have changed.
+        """
+        oldest = bisect_left(range(revision), True, lo=self.checkpoint.revision, key=self._is_kept)
+        return next(self._unequal(oldest), None) is None
+
+    def _is_kept(self, revision: int) -> bool:
+        try:
+            self.source.revision(self.mapping.source, kept=revision)
+        except Compacted:
+            return False
+        return True
 
     def check_harmless(self, revision: int) -> None:
         """Check that copying the source's `revision` would neither delete a key, nor undo a change in the target.
