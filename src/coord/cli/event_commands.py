@@ -6,7 +6,6 @@ import os
 import signal
 import subprocess
 import threading
-import time
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from typing import Final
@@ -17,6 +16,7 @@ from coord.limits import KIB
 from coord.tools.errors import CommandError
 from coord.tools.guardian.process import descendants, kill, set_subreaper, without
 from coord.tools.quoting import quote
+from coord.tools.wait import Wait
 from coord.types import Event, Revision
 
 KEY_VARIABLE: Final = "COORD_WATCH_KEY"
@@ -93,9 +93,7 @@ class EventCommands:
         for number in (signal.SIGTERM, signal.SIGKILL):
             for pid in living():
                 kill(pid, number)
-            deadline = time.monotonic() + _GRACE_S
-            while living() and time.monotonic() < deadline:
-                time.sleep(_POLL_S)
+            Wait(_GRACE_S, pause_s_max=_POLL_S).until(lambda: not living())
         set_subreaper(False)
 
     def _run(self, command: Sequence[str], environ: Mapping[str, str]) -> int:
