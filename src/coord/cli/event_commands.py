@@ -84,11 +84,11 @@ class EventCommands:
         has_descendants = set_subreaper(True)
 
         def living(others: set[int] = self._others) -> list[int]:
-            children = [child.pid for child in self._running if child.poll() is None]
-            if not has_descendants:
-                return children
             # Parents come first. A shell whose child was ended before it would go on with its next line.
-            return [one.pid for one in without(descendants(), others) if one.state != b"Z"]
+            found = without(descendants(), others) if has_descendants else []
+            # Poll only now, so that a command that has just exited is reaped, and leaves no zombie behind.
+            children = [child.pid for child in self._running if child.poll() is None]
+            return [one.pid for one in found if one.state != b"Z"] or children
 
         for number in (signal.SIGTERM, signal.SIGKILL):
             for pid in living():
