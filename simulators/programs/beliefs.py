@@ -69,7 +69,7 @@ class Observer:
     """For each run, the addresses in its view of the service."""
     visits: list[tuple[str, list[float]]] = field(factory=list)
     """Visits to the double barrier, with the times of arrival and leaving. A killed program never left."""
-    finished: set[int] = field(factory=set)
+    finished_parties: set[int] = field(factory=set)
     """The create revisions of the parties of the double barrier that have reached the end of their blocks."""
 
     @property
@@ -131,7 +131,7 @@ class Observer:
         Without faults the reverse holds too. With them, a party may finish after its lease has ended.
         """
         self.happened["barriers broken" if is_broken else "barriers passed"] += 1
-        have_finished = self.finished.issuperset(parties)
+        have_finished = self.finished_parties.issuperset(parties)
         if is_broken == have_finished and (was_quiet or not is_broken):
             self.report_violation(f"{run} found the barrier {'broken' if is_broken else 'whole'}, and it was not")
 

@@ -236,7 +236,7 @@ class ProgramRun:
             async with barrier:
                 observer.check_entry(self.run, visit)
                 await trio.sleep(work_s)
-                observer.finished.add(barrier._party.create_revision)
+                observer.finished_parties.add(barrier._party.create_revision)
         except coord.BarrierBroken:
             is_broken = True
         observer.check_verdict(self.run, barrier._party._gathered.values(), is_broken=is_broken, was_quiet=was_quiet)
