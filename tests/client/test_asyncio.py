@@ -47,7 +47,7 @@ def test_a_lost_lock_cancels_its_block_with_all_tasks_in_it_and_lets_them_clean_
                 await asyncio.sleep(100)
             finally:
                 await asyncio.sleep(0.1)
-                await client.put("cleaned/up", b"")
+                await client.put("cleaned/up", b"", fence=False)
                 done.append("a task")
 
         async def hold() -> None:

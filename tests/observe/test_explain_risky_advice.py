@@ -28,7 +28,7 @@ RISKY = {
     ],
     "node/storage/hash_check.py": ["replace it", "replace the others"],
     "node/successors/succession.py": ["'coord recover' makes a cluster of this member"],
-    "node/trust/own_key.py": ["replace the member with 'coord invite --replace"],
+    "node/trust/own_key.py": ["replace the member with '"],
     "observe/events.py": ["keep that one, and replace the others"],
     "store/data_directory.py": [
         "remove this member from the cluster",

@@ -246,7 +246,7 @@ def test_a_client_of_etcd_waits_for_older_keys_below_its_name_and_one_of_coord_d
         async with cluster.client("grpc-go/1.59.0") as go, ann.session(60) as session, session.lock("own"):
             inner, _, reader, _ = [await queue(go, name) for name in ("job/a", "job", "db/read", "db/read")]
             await queue(bob, "raw")
-            await ann.put_many({f"job/0{number}": b"" for number in range(3000)})
+            await ann.put_many({f"job/0{number}": b"" for number in range(3000)}, fence=False)
             for _ in range(2):
                 assert await states() == {
                     b"db": (1, (reader.encode(), False)),

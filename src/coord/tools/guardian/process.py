@@ -86,6 +86,7 @@ class HiddenChild(Process):
     """
 
     def __init__(self, pid: int) -> None:
+        assert sys.platform == "linux"
         self.pid = pid
         self.label = f"?[{pid}]"
         self.state = b"Z" if os.waitid(os.P_PID, pid, os.WEXITED | os.WNOHANG | os.WNOWAIT) else b"?"
