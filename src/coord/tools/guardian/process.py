@@ -86,7 +86,8 @@ class HiddenChild(Process):
     """
 
     def __init__(self, pid: int) -> None:
-        assert sys.platform == "linux"
+        if sys.platform != "linux":
+            raise ProcessLookupError(pid)
         self.pid = pid
         self.label = f"?[{pid}]"
         self.state = b"Z" if os.waitid(os.P_PID, pid, os.WEXITED | os.WNOHANG | os.WNOWAIT) else b"?"
