@@ -67,7 +67,7 @@ def test_quotas(run):
     run("user add shop --namespace=shop/ --quota=1Ki --save-profile=shop.toml\n" * 2)
     other = "user add other --no-password"
     assert "shop/ already has a different quota" in run(f"{other} --prefix=shop/ --quota=2Ki", fails=True)
-    assert "at most 128 bytes" in run(f"{other} --prefix={'p' * 129} --quota=2Ki", fails=True)
+    assert "at most 128 bytes" in run(f"{other} --prefix={'p' * 128}/ --quota=2Ki", fails=True)
     assert "its directory does not exist" in run(
         "user add b --namespace=b/ --quota=1Ki --save-profile=no/b.toml", fails=True
     )
