@@ -19,6 +19,7 @@ from tests.cli.runners import SOURCE, clean_environ
 
 pytestmark = [pytest.mark.slow, pytest.mark.limit(120)]
 COORD = [sys.executable, "-m", "coord"]
+from tests.cli.commands.locks.test_queue_work import is_running
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="only /proc has the original environment")
@@ -66,7 +67,7 @@ def test_a_watch_ends_only_after_its_command(number: int, is_interactive: bool, 
         pid = int(watch.stderr.readline())
         watch.send_signal(number)
         assert watch.wait(30) == -number
-        assert not kill(pid, 0)
+        assert not is_running(pid)
         assert watch.stderr.read() == "", "no failure is reported, and no further command starts"
 
 

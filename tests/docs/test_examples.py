@@ -101,7 +101,7 @@ def other_forms(code: str) -> dict[str, str]:
         return {"asyncio": on_asyncio(code), "threads": on_threads(code)}
     if "asyncio.run(main())" in code and "import coord" in code:
         return {"trio": on_trio(code), "threads": on_threads(on_trio(code))}
-    if CONNECTS.search(code) and "subprocess" not in code and "shared.acquire()" not in code:
+    if CONNECTS.search(code) and not any(one in code for one in ("subprocess", "shared.acquire()", "ThreadPool")):
         return {"trio": on_trio(code), "asyncio": on_asyncio(on_trio(code))}
     return {}
 

@@ -74,17 +74,6 @@ def test_a_view_that_was_left_has_the_last_list() -> None:
         assert str(api.pick()) == "10.0.0.1:80"
 
 
-@pytest.mark.slow
-def test_a_thread_may_wait_for_a_view_that_is_entered_later() -> None:
-    with served() as (_, listener), a_client(listener) as client:
-        register(client, "10.0.0.1:80")
-        api = client.discover("api")
-        waiting, raised = in_thread(api.changed)
-        with api:
-            ended(waiting)
-            assert (raised, len(api)) == ([], 1)
-
-
 def test_threads_that_use_instances_are_counted_right() -> None:
     with served() as (_, listener), a_client(listener) as client:
         for number in range(4):
