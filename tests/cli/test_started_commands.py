@@ -15,11 +15,11 @@ import pytest
 
 import coord
 from coord.tools.guardian.process import kill
+from tests.cli.commands.locks.test_queue_work import is_running
 from tests.cli.runners import SOURCE, clean_environ
 
 pytestmark = [pytest.mark.slow, pytest.mark.limit(120)]
 COORD = [sys.executable, "-m", "coord"]
-from tests.cli.commands.locks.test_queue_work import is_running
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="only /proc has the original environment")
