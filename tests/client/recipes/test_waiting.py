@@ -9,6 +9,7 @@ import trio
 import coord
 from coord import ConnectionFailed, LockTaken, LockTimeout, LockUnreachable
 from coord.client.recipes.views.cache.aio import RangeCache
+from coord.client.recipes.waiting import no_endpoint_reached
 from simulators.nodes.scenarios import play
 from tests.client.recipes.blocking_rig import a_client, served, wait_until
 from tests.client.recipes.locks.lock.test_timeouts import failure_of
@@ -129,6 +130,17 @@ def test_a_claim_gets_an_item_if_the_outage_ends_during_its_last_try():
             nursery.start_soon(repair)
             async with client.queue("q").claim(session, wait=1) as item:
                 assert (item.value, item.attempt) == (b"a", 1)
+
+    from_afar(0.001, scenario)
+
+
+@pytest.mark.parametrize(("waited_s", "said_s"), [(2, 2), (30, 5)])
+def test_an_outage_is_not_said_to_have_lasted_longer_than_the_timeout(waited_s, said_s):
+    """A longer wait may have been connected at first."""
+
+    async def scenario(cluster, client, session):
+        error = no_endpoint_reached(client._driver, client._driver.now() - waited_s)
+        assert f"within {said_s} s" in str(error)
 
     from_afar(0.001, scenario)
 

@@ -28,9 +28,9 @@ def member_with(*numbers):
     return member
 
 
-def contend(member, lease, permits):
+def contend(member, lease, permits, name=b"a"):
     """Queue as a client does. The node notes no permits for a semaphore of one."""
-    key = b"a/%x" % lease
+    key = b"%s/%x" % (name, lease)
     member.write(Op.LEASE_GRANT, 60, lease)
     member.entry(
         [0, Op.PUT, None, [key, b"", lease]], resolved={0: (Resolved.PERMITS, permits)} if permits > 1 else None
@@ -39,8 +39,8 @@ def contend(member, lease, permits):
     member.waits.add(member, lease, member.asked[lease])
 
 
-def stored_queue(member):
-    return run(member.machine.locks.queue((b"a", False), SliceBudget()))
+def stored_queue(member, name=b"a"):
+    return run(member.machine.locks.queue((name, False), SliceBudget()))
 
 
 @pytest.mark.parametrize("seed", range(6))
@@ -65,6 +65,15 @@ def test_exactly_those_hold_whom_nobody_ahead_forbids_it(seed, monkeypatch):
         assert [member.states[one] for one in present] == [OWNED if one in holders else QUEUED for one in present]
         listed = as_granted(stored_queue(member))
         assert (listed.held, listed.permits) == (len(holders), min(numbers[: len(holders)]))
+
+
+@pytest.mark.parametrize(("name", "states"), [(b"a/read", [OWNED, OWNED]), (b"a/other", [OWNED, QUEUED])])
+def test_a_key_without_permits_allows_one_holder_unless_it_may_be_of_a_read_write_lock(name, states):
+    member = member_with()
+    contend(member, 1, 1, name)
+    contend(member, 2, 2, name)
+    assert member.settled() == states
+    assert as_granted(stored_queue(member, name)).held == states.count(OWNED)
 
 
 def test_a_release_in_a_long_queue_examines_only_the_next_holder():

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import suppress
+from types import SimpleNamespace
 
 import pytest
 from attrs import define, field
@@ -12,11 +13,12 @@ from coord.client.connection.endpoints import parse_endpoints
 from coord.errors import FailedPrecondition, InvalidArgument
 from coord.tools.errors import CommandError
 from coord.tools.mirror import engine
+from coord.tools.mirror.changes import Record
 from coord.tools.mirror.checkpoint import CHECKPOINTS, Checkpoint
 from coord.tools.mirror.cutover import end_mirror, finish
 from coord.tools.mirror.json_client import Cluster, Json, MirrorError
 from coord.tools.mirror.key_filter import KeyMapping
-from coord.tools.mirror.verification import replace_advice
+from coord.tools.mirror.verification import Verification, replace_advice
 from coord.transport.tls.context import Tls
 from simulators.fuzz.mirror import InMemory, Stopped, begun
 
@@ -111,6 +113,40 @@ def test_a_source_that_was_set_up_anew_empties_no_copy(two: Two, is_compacted: b
     two.source.history[2:] = [{key: value for key, value in KEYS.items() if key < b"18"}, {b"00": b"new"}]
     two.source.compacted = 3 * is_compacted
     two.check_refuses(b"18", b"19")
+
+
+def test_a_missing_key_stops_the_mirror_if_the_history_of_neither_side_explains_it(two: Two) -> None:
+    two.target.history += [{b"05": None}, {}]
+    two.target.compacted = two.target.newest
+    two.compact({b"01": b"new"})
+    two.check_refuses(b"05")
+
+
+def verification_of(source: dict[bytes, int], target: dict[bytes, int]) -> Verification:
+    """Return the verification of two clusters that have these keys, with these leases."""
+
+    def cluster(leases: dict[bytes, int]) -> SimpleNamespace:
+        records = [Record(key, b"", lease, 2, 2) for key, lease in leases.items()]
+        return SimpleNamespace(records=lambda *_: iter(records), endpoint=InMemory.new("cluster").endpoint)
+
+    mapping, checkpoint = KeyMapping(b"", b""), Checkpoint(2, b"", "m")
+    return Verification(cluster(source), cluster(target), mapping, lambda _: False, checkpoint, 2, 2)
+
+
+@pytest.mark.parametrize(
+    ("target", "has_effects"),
+    [({b"k": 0}, False), ({b"k": 7}, True), ({}, True)],
+    ids=["not copied", "copied", "ended"],
+)
+def test_a_copied_lease_is_no_difference_but_is_noted(target: dict[bytes, int], has_effects: bool) -> None:
+    verification = verification_of({b"k": 7}, target)
+    verification.check_equal()
+    assert verification.has_lease_effects is has_effects
+
+
+def test_a_lock_in_the_target_is_no_difference_but_another_lease_is() -> None:
+    with pytest.raises(CommandError, match=r": 'k', 'lock/9'$"):
+        verification_of({b"k": 7}, {b"k": 8, b"lock/8": 8, b"lock/9": 8}).check_equal()
 
 
 def test_a_refusal_names_only_the_first_keys(two: Two) -> None:

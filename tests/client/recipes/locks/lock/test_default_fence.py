@@ -116,7 +116,22 @@ def test_the_default_is_never_a_guard(write):
     run_scenario(scenario)
 
 
-def test_a_given_fence_of_a_queue_is_no_guard_either():
+@pytest.mark.parametrize("name", [name for name in WRITES if "queue" not in name])
+def test_a_given_fence_stays_a_guard(name):
+    """The guard lets a holder save its work although a quota is used up."""
+
+    async def scenario(node, _, opened):
+        async with opened[0].lock("a") as lock:
+            writes = recorded(node)
+            await WRITES[name](opened[0], fence=lock)
+            guard, _ = writes[-1]
+            assert guard is not None
+            assert list(guard) == [lock.key, lock.fence]
+
+    run_scenario(scenario)
+
+
+def test_a_given_fence_of_a_queue_is_no_guard():
     async def scenario(node, _, opened):
         async with opened[0].lock("a") as lock:
             writes = recorded(node)
@@ -269,6 +284,7 @@ def test_reads_and_leases_stay_as_they_are():
 def test_the_cluster_checks_one_lock_of_each_session_and_the_client_the_others():
     async def scenario(node, _, opened):
         client = opened[0]
+        sent_after_loss = None
         async with client.session() as session, session.lead("a") as leadership:
             with suppress(LockLost):
                 async with client.lock("b") as outer, client.lock("c") as inner:
@@ -280,9 +296,12 @@ def test_the_cluster_checks_one_lock_of_each_session_and_the_client_the_others()
                     with trio.move_on_after(9, shield=True):
                         await client.delete(outer.key)
                         await trio.sleep(1)
+                        writes.clear()
                         with pytest.raises(LockLost, match="'b' is lost"):
                             await client.put("k", b"2")
-        assert data_of(node) == [b"1"]
+                        sent_after_loss = list(writes)
+        # This is checked out here, because the block would turn the cluster's `FenceLost` into a `LockLost`.
+        assert (sent_after_loss, data_of(node)) == ([], [b"1"])
 
     run_scenario(scenario)
 
