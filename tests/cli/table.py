@@ -307,7 +307,7 @@ LEASE = rows(
     "lease keep-alive",
     "lease keep-alive zz --once",
     "lease gr x",
-    "lea list --hex",
+    "leas list --hex",
     "lease grant 60 -w table",
     "lease timetolive 7b -w table",
     "lease list -w table",
