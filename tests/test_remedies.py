@@ -20,6 +20,10 @@ def test_joining_keeps_the_first_remedy_and_where_it_begins() -> None:
     assert encode(text) == encode("backups; read-only: mount it; add it")
 
 
+def test_a_reason_without_advice_comes_back_whole() -> None:
+    assert split_advice(Reason("the disk is full", ReasonCode.DISK_FULL)) == ("the disk is full", None)
+
+
 @pytest.mark.parametrize("protocol", range(pickle.HIGHEST_PROTOCOL + 1))
 def test_an_error_keeps_its_remedy_and_its_code(protocol: int) -> None:
     error = OSError(Reason(joined("read-only: ", MOUNT), ReasonCode.DISK_FULL))
