@@ -24,7 +24,11 @@ MUTANTS: Final = (
         "share no increments under a lock",
         "increments_under_a_lock_share_writes",
         "100 increments took",
-        Patch("coord.client.updates.increments", "if self.fences is None or default else", "if not self.fences else"),
+        Patch(
+            "coord.client.updates.increments",
+            "if self.fences is None or default is not None else",
+            "if not self.fences else",
+        ),
     ),
     _mutant(
         "fence only the block's own task",
