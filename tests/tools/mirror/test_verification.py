@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+from base64 import b64encode
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from types import SimpleNamespace
 
 import pytest
@@ -147,6 +148,35 @@ def test_a_copied_lease_is_no_difference_but_is_noted(target: dict[bytes, int], 
 def test_a_lock_in_the_target_is_no_difference_but_another_lease_is() -> None:
     with pytest.raises(CommandError, match=r": 'k', 'lock/9'$"):
         verification_of({b"k": 7}, {b"k": 8, b"lock/8": 8, b"lock/9": 8}).check_equal()
+
+
+def event(kind: str, key: bytes, revision: int) -> Json:
+    return {"type": kind, "kv": {"key": b64encode(key).decode(), "mod_revision": revision}}
+
+
+@pytest.mark.parametrize(
+    "messages",
+    [
+        [{"events": [event("DELETE", b"job/a", 4), event("PUT", b"job/bb", 5)]}],
+        [{"events": [event("DELETE", b"job/a", 4)]}, {}],
+        [{"events": [event("PUT", b"job/bb", 5)], "fragment": True}, {"events": [event("DELETE", b"job/a", 5)]}],
+    ],
+    ids=["reaches the revision", "progress", "fragments"],
+)
+def test_only_a_delete_in_the_history_explains_a_key_of_an_interrupted_copy(messages: list[Json]) -> None:
+    unread = [{"created": True}, *messages, {"events": [event("DELETE", b"job/bb", 6)]}]
+    watched = []
+
+    def watch(prefix: bytes, since: int) -> nullcontext:
+        watched.append((prefix, since))
+        return nullcontext(SimpleNamespace(next=lambda _: unread.pop(0)))
+
+    verification = verification_of({}, {b"job/a": 0, b"job/bb": 0})
+    verification.checkpoint = Checkpoint(0, b"", "m")
+    verification.source.watch, verification.source.timeout_s = watch, 1
+    with pytest.raises(CommandError, match=r"^an earlier copy was interrupted, .*: 'job/bb'$"):
+        verification.check_harmless(5)
+    assert (watched, len(unread)) == ([(b"job/", 1)], 1)
 
 
 def test_a_refusal_names_only_the_first_keys(two: Two) -> None:
