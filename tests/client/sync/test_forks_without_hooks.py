@@ -10,9 +10,10 @@ from tests.client.recipes.blocking_rig import served
 pytestmark = pytest.mark.slow
 
 PROGRAM = """
-import asyncio, ctypes, os, signal, sys, time
+import asyncio, ctypes, os, signal, sys, threading, time
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import make_dataclass
+from pathlib import Path
 import coord
 
 client = coord.connect_sync(sys.argv[1])
@@ -24,7 +25,6 @@ if sys.argv[2] == "used":
     view = client.discover("api").__enter__()
     settings = client.settings("cfg", make_dataclass("Limits", [("rate", int, 0)])).open()
     watch = client.watch("cfg/rate")
-    time.sleep(0.1)  # no other thread wants the GIL during the fork
 
 def key_of_lock(name="a"):
     with client.lock(name) as lock:
@@ -35,17 +35,41 @@ def keys_of_threads():
         (lease,) = {key[2:] for key in pool.map(key_of_lock, "abcdefgh")}
     return lease
 
+def waits_for_many_locks():
+    locks = [threading.Lock() for _ in range(2000)]
+    return all(lock.acquire() and not lock.acquire(timeout=1e-5) for lock in locks)
+
 async def key_of_async_lock():
     async with opening as other, other.lock("a") as lock:
         return lock.key
 
-children = []
-for _ in range(2):
-    if not (child := ctypes.PyDLL(None).fork()):
-        signal.alarm(20)
-        os.write(1, f"{eval(sys.argv[3])}\\n".encode())
-        os._exit(0)
-    children.append(child)
+def other_threads():
+    time.sleep(0.01)
+    tasks = [task for task in Path("/proc/self/task").iterdir() if task.name != str(os.getpid())]
+    try:
+        lines = [line for task in tasks for line in (task / "status").read_text().splitlines()]
+    except OSError:
+        return ["running"]
+    return [line for line in lines if "State" in line or "ctxt_switches" in line]
+
+def fork_while_idle():
+    # Python hangs in a child if another thread wanted the GIL at the fork. So keep only a child of an idle parent.
+    while True:
+        before = other_threads()
+        if any("running" in line for line in before):
+            continue
+        go, says_go = os.pipe()
+        if not (child := ctypes.PyDLL(None).fork()):
+            os.read(go, 1)
+            signal.alarm(20)
+            os.write(1, f"{eval(sys.argv[3])}\\n".encode())
+            os._exit(0)
+        if other_threads() == before:
+            os.write(says_go, b"!")
+            return child
+        os.kill(child, signal.SIGKILL)
+
+children = [fork_while_idle() for _ in range(2)]
 client.put("cfg/rate", b"7")
 assert [os.waitpid(child, 0)[1] for child in children] == [0, 0]
 if sys.argv[2] == "used":
@@ -85,3 +109,8 @@ def test_siblings_draw_different_leases(state, expression):
 )
 def test_the_first_use_in_a_child_leaves_the_parent_alone(expression):
     assert results_of_two_children("used", expression) == ["True", "True"]
+
+
+def test_the_idle_threads_of_views_leave_the_locks_of_a_child_intact():
+    """The child's threads overwrite the stacks of the parent's. Then it waits in each slot of Python's lock table."""
+    assert results_of_two_children("used", "keys_of_threads() and waits_for_many_locks()") == ["True", "True"]

@@ -186,10 +186,12 @@ class BlockingDriver(Unpicklable):
     def _threadless_portal(self) -> closing[Portal]:
         return closing(self._new_portal(has_thread=False))
 
-    def run(self, function: Callable[..., Coroutine[Any, Any, Outcome]], *arguments: Any) -> Outcome:
+    def run(
+        self, function: Callable[..., Coroutine[Any, Any, Outcome]], *arguments: Any, idle: threading.Lock | None = None
+    ) -> Outcome:
         """Run `function(driver, *arguments)` on the client's event loop: see `Portal.run`."""
         if (portal := self._usable_portal()) is not None:
-            return portal.run(function, portal.driver, *arguments)
+            return portal.run(function, portal.driver, *arguments, idle=idle)
         with self._threadless_portal() as threadless:
             return threadless.run(function, threadless.driver, *arguments)
 

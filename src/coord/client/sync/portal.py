@@ -57,10 +57,12 @@ class _Waiter:
 
     __slots__ = ("error", "has_ended", "outcome")
 
-    def __init__(self) -> None:
-        self.has_ended = threading.Lock()
+    def __init__(self, held: threading.Lock | None = None) -> None:
+        if held is None:
+            held = threading.Lock()
+            held.acquire()
+        self.has_ended = held
         """A lock used as a one-shot signal: it stays locked until the result is ready."""
-        self.has_ended.acquire()
         self.outcome: Any = None
         self.error: BaseException | None = None
 
@@ -139,13 +141,15 @@ class Portal:
         """Have the client's thread call a function soon, without waiting for it."""
         self._scheduler.post(call)
 
-    def run(self, function: Callable[..., Coroutine[Any, Any, Outcome]], *arguments: Any) -> Outcome:
+    def run(
+        self, function: Callable[..., Coroutine[Any, Any, Outcome]], *arguments: Any, idle: threading.Lock | None = None
+    ) -> Outcome:
         """Run a function on the event loop, and return its outcome. Raises what the function raises.
 
         If a signal handler raises meanwhile, the function is cancelled. Raises `RuntimeError` if no thread can be
-        started.
+        started. `idle` is a lock from `threads.idle_lock` to wait on, which is held again when this returns.
         """
-        waiting = _Waiter()
+        waiting = _Waiter(idle)
         scope = Scope(self._scheduler)
 
         def start() -> None:
@@ -239,8 +243,10 @@ class Portal:
         # If the client's thread has ended without answering, fail now. Checking after posting is enough, because the
         # thread runs the posted functions once more after it is marked as ended. But if the call already has a result,
         # keep that: the thread may have sent a write just before it ended, and only the call's own error says so.
-        if not self.is_running and waiting.has_ended.locked():
-            raise self._closed()
+        if not self.is_running:
+            if not waiting.has_ended.acquire(False):
+                raise self._closed()
+            waiting.has_ended.release()
 
     def _wait_briefly(self, waiting: _Waiter) -> bool:
         if self.has_thread:

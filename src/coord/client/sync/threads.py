@@ -142,6 +142,25 @@ def rlock() -> threading.RLock:
     return cast("threading.RLock", _LazyRLock())
 
 
+def idle_lock() -> threading.Lock:
+    """Return a held lock, on which one of the client's own threads can wait while the process forks (S21).
+
+    Recent Pythons link each thread that waits for a `threading.Lock` into one table, by an entry on that thread's stack.
+    A fork that runs none of Python's hooks, as uWSGI's, leaves the entry in the child. New threads there reuse the
+    stack, and the child then crashes or hangs at some unrelated lock. A semaphore of the system is not in that table.
+    """
+    lock = threading.Lock()
+    # Green threads need their library's lock, and on macOS a timed wait for a semaphore polls.
+    if sys.platform == "linux" and type(lock) is _thread.LockType:
+        with suppress(ImportError, OSError):  # some sandboxes have no `/dev/shm`
+            import multiprocessing
+
+            # The semaphores of this context have no name, so they need no process that cleans up after them.
+            lock = cast("threading.Lock", multiprocessing.get_context("fork").Lock())
+    lock.acquire()
+    return lock
+
+
 class _Event(threading.Event):
     """An event whose `set` never blocks, so that the client's thread can safely call it.
 

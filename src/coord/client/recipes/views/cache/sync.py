@@ -92,11 +92,11 @@ class BlockingRangeCache:
         node = (watch and watch.header()) or Header(self._state.cluster_id, 0, self._state.revision, 0)
         return Header(node.cluster_id, node.member_id, self._state.revision, node.raft_term)
 
-    def next(self, timeout: float) -> None:
+    def next(self, timeout: float, idle: threading.Lock | None = None) -> None:
         """Wait up to `timeout` seconds until the cached pairs or `is_live` may have changed. Raises `ClientClosed`.
 
         If the range must be read again, that read is limited only by its own timeout. With a short `timeout`, a large
-        read might never finish (S45).
+        read might never finish (S45). `Portal.run` explains `idle`.
         """
 
         async def wait(driver: Driver) -> None:
@@ -104,7 +104,7 @@ class BlockingRangeCache:
             with driver.loop.scope(deadline=math.inf if cache._watch is None else driver.now() + timeout):
                 await cache.next()
 
-        self._driver.run(wait)
+        self._driver.run(wait, idle=idle)
 
     def poll(self, timeout: float) -> None:
         """Apply the changes that have arrived, or wait up to `timeout` seconds for some. Raises `ClientClosed`.
@@ -166,7 +166,7 @@ class BlockingInformer:
         if not self._is_running and not self._is_stopped:
             # If no thread can be started, the view just stays stale, and its next use tries again.
             with suppress(RuntimeError):
-                threads.start(self._run, name=self._name)
+                threads.start(self._run, threads.idle_lock(), name=self._name)
 
     def resume(self) -> None:
         """Make sure that the update thread is running.
@@ -235,7 +235,7 @@ class BlockingInformer:
     def _refresh_unless_stopped(self) -> bool:
         return not self._is_stopped and self._refresh()
 
-    def _run(self) -> None:
+    def _run(self, idle: threading.Lock) -> None:
         with self.lock:
             if self._is_running:
                 return
@@ -245,7 +245,7 @@ class BlockingInformer:
         fork_count = forks.count()
         try:
             while not self._is_stopped and forks.count() == fork_count:
-                self.cache.next(POLL_S)
+                self.cache.next(POLL_S, idle)
                 with self.lock:
                     has_caught_up = self._is_behind and self.cache.is_live
                     if self._refresh_unless_stopped() or has_caught_up:
