@@ -23,16 +23,12 @@ _ESCAPE: Final = re.compile(
 def quote(data: bytes | str, around: str = '"') -> str:
     """Return `data` between double quotes, with unprintable characters escaped."""
     text = (data if isinstance(data, bytes) else os.fsencode(data)).decode("utf-8", "surrogateescape")
-    return around + "".join(_quoted(char, around) for char in text) + around
+    return around + printable(text.replace("\\", "\\\\").replace(around, "\\" + around)) + around
 
 
 def quote_char(char: str) -> str:
     """Return one character between single quotes."""
     return quote(char, "'")
-
-
-def _quoted(char: str, around: str) -> str:
-    return "\\" + char if char in (around, "\\") else printable(char)
 
 
 def unquote(text: str) -> bytes:

@@ -32,7 +32,8 @@ class FieldsPrinter:
             lines = _header(page.header) if page is first else []
             for pair in page.kvs:
                 lines += _pair("", pair)
-            yield text_lines(lines)
+            # `quote` has escaped these lines already, so they need no second pass through `text_lines`.
+            yield "\n".join([*lines, ""]).encode()
         assert first is not None
         yield text_lines([f'"More" : {go_bool(page.more)}', f'"Count" : {first.count}'])
 
