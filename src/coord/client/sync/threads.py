@@ -145,7 +145,7 @@ def rlock() -> threading.RLock:
 def idle_lock() -> threading.Lock:
     """Return a held lock, on which one of the client's own threads can wait while the process forks (S21).
 
-    Recent Pythons link each thread that waits for a `threading.Lock` into one table, by an entry on that thread's stack.
+    Recent Pythons link each thread that waits for a `threading.Lock` into one table, by an entry on the thread's stack.
     A fork that runs none of Python's hooks, as uWSGI's, leaves the entry in the child. New threads there reuse the
     stack, and the child then crashes or hangs at some unrelated lock. A semaphore of the system is not in that table.
     """

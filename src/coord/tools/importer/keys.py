@@ -3,26 +3,24 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Container, Iterable, Iterator
-from itertools import islice
 from typing import Any, Final
 
 from attrs import define, field
 
 from coord.client.layout.catalog import Catalog, Entry
-from coord.client.op import get
-from coord.client.responses import RangeResponse
 from coord.client.sync.client import BlockingClient
-from coord.errors import DeadlineExceeded, ResourceExhausted
+from coord.limits import MIB
 from coord.protocol.locks import is_named_after
 from coord.protocol.ops import Op
 from coord.tools.errors import CommandError
 from coord.tools.importer.batch import Batch, Item
-from coord.types import KeyValue
+from coord.tools.importer.lookup import read_keys
 
-_READ_AT_ONCE: Final = 32
-"""How many keys to read in one transaction. With the default limits, this many of the largest values fit in one
-response. If the response is too large or times out, the keys are read one at a time."""
-_COMPARED_AT_ONCE: Final = 100
+_COMPARED_BYTES: Final = 64 * MIB
+"""How much of the source is held in memory and compared at once. The keys of a source come in any order, and only many
+of them together lie close enough to be read by ranges."""
+_ITEM_BYTES: Final = 256
+"""About what Python needs for an item, beside its key and value."""
 _KEYS_KNOWN_MAX: Final = 100_000
 """If the cluster has at most this many keys, the import of an etcd snapshot lists them first, and then only reads the
 values of keys that exist."""
@@ -102,9 +100,10 @@ def import_keys(
     """
     result = ImportResult(is_dry_run)
     for item, found in _compared(client, items, existing):
-        key, value, lease = item
+        key, _, lease = item
         result.keys += 1
-        if found is not None and found.value == value and (not lease or found.lease == lease):
+        has_same_value, lease_here = found or (False, 0)
+        if has_same_value and lease in (0, lease_here):
             result.same += 1
             continue
         # S51: do not recreate a lock's key if its lease is alive in this cluster. The lease's owner may have released
@@ -112,7 +111,7 @@ def import_keys(
         is_owners = leases is not None and lease in leases.living and is_named_after(key, lease)
         # Skip keys that are attached to a different lease. A key can also get a lease after this read, so the batch
         # checks again when it writes.
-        if is_owners or (found is not None and found.lease not in (0, lease)):
+        if is_owners or lease_here not in (0, lease):
             result.left_out += 1
             continue
         if owner := spared.owner_of(key):
@@ -129,12 +128,24 @@ def import_keys(
 
 def _compared(
     client: BlockingClient, items: Iterable[Item], existing: Container[bytes] | None
-) -> Iterator[tuple[Item, KeyValue | None]]:
-    """Yield each item together with the cluster's current key-value for its key, or None if there is none."""
-    items = iter(items)
-    while some := list(islice(items, _COMPARED_AT_ONCE)):
-        before = _current(client, [key for key, _, _ in some if existing is None or key in existing])
-        yield from ((item, before.get(item[0])) for item in some)
+) -> Iterator[tuple[Item, tuple[bool, int] | None]]:
+    """Yield each item with whether the cluster has the same value and with the key's lease there, or with None."""
+    for some in _portions(items):
+        values = {key: value for key, value, _ in some if existing is None or key in existing}
+        found = {pair.key: (pair.value == values[pair.key], pair.lease) for pair in read_keys(client, values)}
+        yield from ((item, found.get(item[0])) for item in some)
+
+
+def _portions(items: Iterable[Item]) -> Iterator[list[Item]]:
+    some: list[Item] = []
+    size_bytes = 0
+    for item in items:
+        some.append(item)
+        size_bytes += _ITEM_BYTES + len(item[0]) + len(item[1])
+        if size_bytes >= _COMPARED_BYTES:
+            yield some
+            some, size_bytes = [], 0
+    yield some
 
 
 def count(client: BlockingClient) -> int:
@@ -147,22 +158,3 @@ def existing_keys(client: BlockingClient) -> set[bytes] | None:
     if count(client) > _KEYS_KNOWN_MAX:
         return None
     return {pair.key for pair in client.range(b"", prefix=True, keys_only=True)}
-
-
-def _current(client: BlockingClient, keys: list[bytes]) -> dict[bytes, KeyValue]:
-    """Read `keys` from the cluster, and return the key-values of those that exist."""
-    found = {}
-    at_once = _READ_AT_ONCE
-    while keys:
-        try:
-            responses = client.txn(then=[get(key) for key in keys[:at_once]]).responses
-        except (ResourceExhausted, DeadlineExceeded):
-            if min(at_once, len(keys)) == 1:
-                raise
-            at_once = 1
-            continue
-        for response in responses:
-            assert isinstance(response, RangeResponse)
-            found.update({pair.key: pair for pair in response.kvs})
-        keys = keys[at_once:]
-    return found
