@@ -11,6 +11,7 @@ import signal
 import tempfile
 import time
 import traceback
+import warnings
 from collections import defaultdict
 from collections.abc import Callable, Iterator
 from contextlib import suppress
@@ -131,8 +132,10 @@ class Forks:
 
     def _run(self, tests: list[str], codes: list[tuple[FunctionType, CodeType]], deadline: float) -> tuple[str, int]:
         def work(tell: Callable[[object], None]) -> None:
-            for function, code in codes:
-                function.__code__ = code
+            # Python warns if a mutant has lost a generator's only `yield`, and the tests make each warning an error.
+            with warnings.catch_warnings(action="ignore"):
+                for function, code in codes:
+                    function.__code__ = code
             for passed, (test, following) in enumerate(pairwise([*tests, ""])):
                 tell((test, passed))
                 usual_s = max(self.seconds[test], self._setup_s[test.partition("::")[0]])

@@ -95,6 +95,17 @@ def test_a_function_whose_assert_pytest_would_rewrite_gets_its_mutants(project):
     assert "1 mutants, 0 harmless: 1 killed" in mutate(project)[1]
 
 
+def test_a_generator_may_lose_its_only_yield(project):
+    files = {
+        "pytest.ini": "[pytest]\nfilterwarnings = error\n",
+        "src/shop/each.py": "def each(box):\n    yield from box\n",
+        "tests/test_each.py": "from shop.each import each\ndef test_each():\n    assert list(each('a')) == ['a']\n",
+    }
+    write(project, files)
+    status, output = mutate(project, "--paths", "src/shop/each.py")
+    assert (status, "1 mutants, 0 harmless: 1 killed" in output) == (0, True), output
+
+
 def test_a_mutant_that_does_not_compile_counts_as_killed(project):
     counter = """
         def count():
