@@ -74,6 +74,15 @@ def test_scattered_keys_waste_only_one_page():
     assert (store.pages, store.gets) == (1, 1800)
 
 
+def test_scattered_keys_after_close_ones_waste_only_one_page():
+    assert read(Store(), STORED[:2000] + STORED[2000::10]).pages == 2
+
+
+def test_new_keys_need_only_one_page():
+    store = read(Store(), [b"new/" + key for key in STORED])
+    assert (store.pages, store.gets) == (1, 0)
+
+
 def test_ranges_resume_after_scattered_keys():
     store = read(Store(), STORED[:4000:100] + STORED[4000:])
     assert store.gets == 4020  # and the last 20, which are too few for a page
@@ -91,8 +100,17 @@ def test_values_that_are_too_large_for_one_answer_are_read_singly():
         read(Store(gets_max=0), STORED[:40])
 
 
+@pytest.mark.parametrize(("existing", "gets"), [(None, 3), ({STORED[0], STORED[1]}, 2)])
+def test_only_keys_that_exist_are_read_and_a_new_lease_is_a_change(existing, gets):
+    items = [(STORED[0], b"value", 0), (STORED[1], b"value", 7), (b"lock/8", b"", 8)]
+    leases = importer.LeaseGranter(None, int, living={8})
+    result = importer.import_keys(store := Store(), None, items, True, Catalog(), leases, existing)
+    assert (result.same, result.changes, result.left_out, store.gets) == (1, 1, 1, gets)
+
+
 def test_a_large_source_is_compared_in_portions(monkeypatch):
     monkeypatch.setattr(importer, "_COMPARED_BYTES", 1000 * (256 + 7 + 5))
     items = [(key, b"other" if key.endswith(b"0") else b"value", 0) for key in STORED[:2500]]
     result = importer.import_keys(store := Store(), None, iter(items), True, Catalog())
     assert (result.keys, result.same, result.changes, store.pages) == (2500, 2250, 250, 3)
+    assert list(map(len, importer._portions(items))) == [1000, 1000, 500]

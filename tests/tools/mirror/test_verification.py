@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from base64 import b64encode
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from contextlib import nullcontext, suppress
 from types import SimpleNamespace
 
@@ -11,7 +11,7 @@ import pytest
 from attrs import define, field
 
 from coord.client.connection.endpoints import parse_endpoints
-from coord.errors import FailedPrecondition, InvalidArgument
+from coord.errors import Compacted, FailedPrecondition, InvalidArgument
 from coord.tools.errors import CommandError
 from coord.tools.mirror import engine
 from coord.tools.mirror.changes import Record
@@ -179,6 +179,60 @@ def test_only_a_delete_in_the_history_explains_a_key_of_an_interrupted_copy(mess
     assert (watched, len(unread)) == ([(b"job/", 1)], 1)
 
 
+def test_the_search_for_deletes_begins_at_the_compaction_and_ends_once_all_keys_are_explained() -> None:
+    unread = [{"events": [event("DELETE", b"job", 9), event("DELETE", b"job/a", 9)], "fragment": True}]
+    watched = []
+
+    def watch(prefix: bytes, since: int) -> nullcontext:
+        watched.append((prefix, since))
+        if since < 9:
+            raise Compacted("compacted", details=[9])
+        return nullcontext(SimpleNamespace(next=lambda _: unread.pop(0)))
+
+    verification = verification_of({}, {b"job": 0, b"job/a": 0})
+    verification.checkpoint = Checkpoint(0, b"", "m")
+    verification.source.watch, verification.source.timeout_s = watch, 1
+    verification.check_harmless(9)
+    assert watched == [(b"job", 1), (b"job", 9)]
+
+
+def test_the_unexplained_keys_of_an_interrupted_copy_are_named_in_order() -> None:
+    verification = verification_of({}, dict.fromkeys(KEYS, 0))
+    verification.checkpoint = Checkpoint(0, b"", "m")
+    with pytest.raises(CommandError, match=", ".join(f"'{key.decode()}'" for key in KEYS) + "$"):
+        verification.check_harmless(0)
+
+
+def test_after_a_compaction_even_a_delete_that_the_source_remembers_stops(two: Two) -> None:
+    two.compact({b"01": b"new"})
+    two.source.history.append({b"05": None})
+    two.check_refuses(b"05")
+
+
+@pytest.mark.parametrize(
+    ("checkpoint", "had", "stops"), [(2, "pair", True), (2, None, False), (1, "pair", False)], ids=str
+)
+def test_a_missing_key_was_deleted_by_others_only_if_it_had_been_copied(
+    checkpoint: int, had: str | None, stops: bool
+) -> None:
+    verification = verification_of({b"k": 0}, {})
+    verification.checkpoint = Checkpoint(2, b"", "m", checkpoint)
+    verification.target.get = lambda *_: had
+    with pytest.raises(CommandError) if stops else nullcontext():
+        verification.check_harmless(5)
+
+
+def test_a_difference_that_was_found_before_a_compaction_stops() -> None:
+    def records(*_: object) -> Iterator[Record]:
+        yield from (Record(key, b"", 0, 2, 2) for key in (b"a", b"b"))
+        raise Compacted("compacted")
+
+    verification = verification_of({}, {})
+    verification.source.records = records
+    with pytest.raises(CommandError, match="'a'"):
+        verification.check_equal()
+
+
 def test_a_refusal_names_only_the_first_keys(two: Two) -> None:
     two.target.history.append({b"x%02d" % number: b"" for number in range(30)})
     with pytest.raises(CommandError, match=r"'x19', and more$"):
@@ -291,9 +345,10 @@ def test_a_compaction_of_the_target_only_repeats_the_verification(two: Two) -> N
 @pytest.mark.parametrize(
     ("prefix", "words"), [(b"", ""), (b"a b/", " --prefix 'a b/'"), (b"-a", " --prefix -- -a")], ids=str
 )
-def test_the_advice_saves_the_keys_under_their_names_in_the_target(prefix: bytes, words: str) -> None:
-    advice = replace_advice(Cluster("target", parse_endpoints("https://h:1"), 1, 1), KeyMapping(b"other/", prefix))
-    assert f"coord export --endpoints=https://h:1{words} > saved.jsonl" in advice
+@pytest.mark.parametrize("endpoint", ["https://h:1", "h:1"])
+def test_the_advice_saves_the_keys_under_their_names_in_the_target(prefix: bytes, words: str, endpoint: str) -> None:
+    advice = replace_advice(Cluster("target", parse_endpoints(endpoint), 1, 1), KeyMapping(b"other/", prefix))
+    assert f"coord export --endpoints={endpoint}{words} > saved.jsonl" in advice
 
 
 @pytest.mark.parametrize(

@@ -49,8 +49,6 @@ def _by_gets(client: BlockingClient, keys: list[bytes]) -> Iterator[KeyValue]:
         try:
             found = _get(client, some)
         except (ResourceExhausted, DeadlineExceeded):
-            if len(some) == 1:
-                raise
             found = [pair for key in some for pair in _get(client, [key])]
         yield from found
 
