@@ -99,8 +99,7 @@ class ClusterSide:
         direct = _initial_cluster(self.members)
         for member in self.members:
             member.advertised_port = free_port()
-            ends = f"--endpoints={HOST}:{member.advertised_port},{HOST}:{member.peer_port}"
-            self._relay_commands.append([*self.grpc_load, "--mode=relay", ends, f"--seconds={round_trip_ms / 2000}"])
+            self._relay_commands.append(relay_command(member.advertised_port, member.peer_port, round_trip_ms))
         for member in self.members:
             member.flags = tuple(_initial_cluster(self.members) if flag == direct else flag for flag in member.flags)
 
@@ -150,8 +149,8 @@ def etcd_side(directory: Path) -> ClusterSide:
     return ClusterSide("etcd", version, load, load, members_in(directory / "etcd", [program], "/health"))
 
 
-def members_in(directory: Path, command: list[str], ready_path: str) -> list[Server]:
-    names = [f"n{number + 1}" for number in range(NODES)]
+def members_in(directory: Path, command: list[str], ready_path: str, count: int = NODES) -> list[Server]:
+    names = [f"n{number + 1}" for number in range(count)]
     members = [Server(directory / name, name, program=tuple(command), scheme=secured.scheme()) for name in names]
     flags = (_initial_cluster(members), f"--quota-backend-bytes={QUOTA_BYTES}", "--log-level=error")
     for member in members:
@@ -163,6 +162,12 @@ def members_in(directory: Path, command: list[str], ready_path: str) -> list[Ser
 
 def _initial_cluster(members: list[Server]) -> str:
     return "--initial-cluster=" + ",".join(f"{member.name}={member.peer_url}" for member in members)
+
+
+def relay_command(port: int, target_port: int, round_trip_ms: float) -> list[str]:
+    """Return a command that forwards connections with a delay. It needs `build_load`."""
+    ends = f"--endpoints={HOST}:{port},{HOST}:{target_port}"
+    return [str(BUILT / "etcdload"), "--mode=relay", ends, f"--seconds={round_trip_ms / 2000}"]
 
 
 def missing() -> str:

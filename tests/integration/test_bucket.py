@@ -24,6 +24,7 @@ from obstore.store import S3Store
 
 import coord
 from bench.launcher import Server, free_port, until
+from bench.seaweedfs import BUCKET, SECRET, store_at, variables
 from coord.cli.commands.backups.snapshot.bucket import Stored
 from coord.errors import Compacted, LockLost
 from coord.limits import MIB
@@ -35,7 +36,7 @@ from tests.cli.runners import run_here
 from tests.docs.test_examples import examples
 from tests.etcd.files.files import real
 
-from .object_storage import BUCKET, SECRET, object_storage, store_at, unfinished_uploads, variables
+from .object_storage import object_storage, unfinished_uploads
 from .processes import ProcessCluster
 from .test_init_and_join import WAIT_S, Host, hosts  # noqa: F401
 from .test_monitoring import total

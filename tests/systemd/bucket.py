@@ -5,8 +5,8 @@ from __future__ import annotations
 import re
 import shlex
 
+from bench.seaweedfs import BUCKET, IDENTITIES, SECRET, SERVER_FLAGS
 from tests.docs.test_runbooks import Page
-from tests.integration.object_storage import BUCKET, IDENTITIES, SECRET, SERVER_FLAGS
 
 from .machine import Host
 

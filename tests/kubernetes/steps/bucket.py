@@ -10,8 +10,9 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
 
+from bench.seaweedfs import BUCKET, SECRET, variables
 from tests.clients.tools import started
-from tests.integration.object_storage import BUCKET, SECRET, object_storage, variables
+from tests.integration.object_storage import object_storage
 from tests.kubernetes import argo, manual, pods, relay, release
 from tests.kubernetes.release import KUBECTL
 from tests.kubernetes.shell import attempt, get, sh, until
