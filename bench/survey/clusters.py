@@ -68,11 +68,11 @@ def time_own_clients(stage: Stage, node: Server, n: int) -> None:
             pass
 
     stage.time("get: command", command(node, "get", "a"))
-    stage.time("20 times connect and get", lambda: [visit() for _ in range(20)])
+    stage.time("20 times connect and get", visit, times=20)
     stage.time("range: blocking", lambda: sum(1 for _ in client.range("k/", prefix=True)))
     stage.time("fill by transactions", lambda: fill(client, n))
     stage.time("n/5 puts, 100 at a time", lambda: on_asyncio(node, put))
-    stage.time("200 locks", lambda: [lock() for _ in range(200)])
+    stage.time("200 locks", lock, times=200)
 
 
 def time_new_member(stage: Stage, members: list[Server]) -> None:

@@ -54,9 +54,9 @@ async def time_client(stage: Stage, node: Server, change: Change) -> None:
         def pick_in_zone() -> None:
             api.pick(where=lambda one: one.metadata["zone"] == "a")
 
-        stage.time("1 000 times pick()", lambda: [api.pick() for _ in range(1_000)])
-        stage.time("1 000 times use()", lambda: [use() for _ in range(1_000)])
-        stage.time("1 000 times pick(where=)", lambda: [pick_in_zone() for _ in range(1_000)])
+        stage.time("1 000 times pick()", api.pick, times=1_000)
+        stage.time("1 000 times use()", use, times=1_000)
+        stage.time("1 000 times pick(where=)", pick_in_zone, times=1_000)
         with stage.timed(f"{CHANGES} changes, a pick after each"):
             for number in range(CHANGES):
                 version = api.version
@@ -98,7 +98,7 @@ async def time_dns(stage: Stage, node: Server, change: Change) -> None:
 
     with stage.running(command(node, "dns", f"--listen={HOST}:{port}")):
         await asyncio.to_thread(until, has_answer, TIMEOUT_S, "an answer of coord dns", each_s=0.1)
-        stage.time("dns: 100 queries", lambda: [ask() for _ in range(100)])
+        stage.time("dns: 100 queries", ask, times=100)
         with stage.timed(f"dns: {CHANGES} changes, a query after each"):
             for number in range(CHANGES):
                 await change(f"dns {number}")

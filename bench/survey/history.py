@@ -34,8 +34,8 @@ def history(stage: Stage, n: int) -> None:
     stage.time("diff of a quiet prefix", command(node, "diff", f"--from={first}", "k/000/"))
     stage.time("explain --key", command(node, "explain", "--key", "k/"))
     stage.time("explain --lock", command(node, "explain", "--lock", "none"))
-    stage.time("100 gets of an old version", lambda: [client.get("hot", revision=first) for _ in range(100)])
-    stage.time("200 puts of that key", lambda: [client.put("hot", VALUE) for _ in range(200)])
+    stage.time("100 gets of an old version", lambda: client.get("hot", revision=first), times=100)
+    stage.time("200 puts of that key", lambda: client.put("hot", VALUE), times=200)
     stage.time("compaction", lambda: client.compact(client.revision, physical=True))
 
 

@@ -54,6 +54,10 @@ def read(stage: Stage, n: int) -> None:
         with client.watch("k/", prefix=True, since=1) as watch:
             next(batch for batch in watch if batch.events[-1].kv.key == last)
 
+    def change_view() -> None:
+        client.put(key(0), b"changed")
+        view.refresh()
+
     with stage.timed("fill by transactions"):
         fill(client, n)
     stage.time("range: blocking", lambda: sum(1 for _ in client.range("k/", prefix=True)))
@@ -71,8 +75,8 @@ def read(stage: Stage, n: int) -> None:
     read_as_etcd_clients(stage, node, n)
     with stage.timed("view: open"):
         view = client.view("k/").open()
-    stage.time("view: 100 changes", lambda: [(client.put(key(0), b"%d" % one), view.refresh()) for one in range(100)])
-    stage.time("view: 10 times items()", lambda: [view.items() for _ in range(10)])
+    stage.time("view: 100 changes", change_view, times=100)
+    stage.time("view: 10 times items()", view.items, times=10)
     view.close()
 
 
@@ -120,8 +124,8 @@ def values(stage: Stage, n: int) -> None:
             await client.get("big")
 
     client.put("big", value)
-    stage.time("20 puts: blocking", lambda: [client.put("big", value) for _ in range(20)])
-    stage.time("20 gets: blocking", lambda: [client.get("big") for _ in range(20)])
+    stage.time("20 puts: blocking", lambda: client.put("big", value), times=20)
+    stage.time("20 gets: blocking", lambda: client.get("big"), times=20)
     stage.time_on_loops("20 puts and gets", node, put_and_get)
     stage.time("put: command", command(node, "put", "big"), value)
     for form in ("simple", "json", "jsonl"):
@@ -150,8 +154,8 @@ def values_redis(stage: Stage, n: int) -> None:
     redis = stage.redis()
     value = os.urandom(n)
     redis.set("big", value)
-    stage.time("20 puts: blocking", lambda: [redis.set("big", value) for _ in range(20)])
-    stage.time("20 gets: blocking", lambda: [redis.get("big") for _ in range(20)])
+    stage.time("20 puts: blocking", lambda: redis.set("big", value), times=20)
+    stage.time("20 gets: blocking", lambda: redis.get("big"), times=20)
 
 
 @row(12, 120)
@@ -159,12 +163,17 @@ async def transactions(stage: Stage, n: int) -> None:
     """Transactions with n compares and n operations."""
     node = stage.node()
     keys = [key(number) for number in range(n)]
-    operations = {"puts": partial(coord.op.put, value=VALUE), "gets": coord.op.get, "deletes": coord.op.delete}
+    kinds = {
+        "puts": [coord.op.put(one, VALUE) for one in keys],
+        "gets": [coord.op.get(one) for one in keys],
+        "deletes": [coord.op.delete(one) for one in keys],
+    }
     async with connect(node) as client:
-        for kind, operation in operations.items():
+        await client.put("a", b"")
+        for kind, operations in kinds.items():
             with stage.timed(f"50 of {kind}"):
                 for _ in range(50):
-                    await client.txn(when=[coord.version(one) > -1 for one in keys], then=list(map(operation, keys)))
+                    await client.txn(when=[coord.version(one) > -1 for one in keys], then=operations)
     stage.time("one: command", command(node, "txn"), txn_text(n))
 
 
@@ -180,10 +189,12 @@ async def transactions_etcd(stage: Stage, n: int) -> None:
     keys = [key(number) for number in range(n)]
     async with aetcd.Client(HOST, node.client_port) as client:
         op = client.transactions
+        await client.put(b"a", b"")
         for kind, operation in {"puts": partial(op.put, value=VALUE), "gets": op.get, "deletes": op.delete}.items():
+            operations = [operation(one) for one in keys]
             with stage.timed(f"50 of {kind}"):
                 for _ in range(50):
-                    await client.transaction([op.version(one) > -1 for one in keys], list(map(operation, keys)), [])
+                    await client.transaction([op.version(one) > -1 for one in keys], operations, [])
     stage.time("one: command", etcdctl(node, "txn"), txn_text(n))
 
 

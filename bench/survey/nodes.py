@@ -8,6 +8,7 @@ import os
 import sys
 import urllib.request
 from collections.abc import Callable
+from contextlib import AbstractAsyncContextManager
 from typing import Any
 
 import coord
@@ -22,7 +23,7 @@ TXN_OPERATIONS = 125
 PROGRAM = (sys.executable, "-m", "coord")
 
 
-def connect(node: Server) -> Client:
+def connect(node: Server) -> AbstractAsyncContextManager[Client]:
     return coord.connect(node.endpoint, timeout=TIMEOUT_S, profile="", **secured.for_clients())
 
 

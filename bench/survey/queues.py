@@ -7,6 +7,7 @@ import subprocess
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import AsyncExitStack, contextmanager
 from functools import partial
+from typing import Any
 
 from attrs import evolve
 
@@ -36,8 +37,8 @@ def queue(stage: Stage, n: int) -> None:
     jobs = client.queue("q")
     with stage.timed("n + 400 puts, 200 at a time"):
         on_asyncio(node, lambda client: put_items(client, "q", n + 2 * ITEMS))
-    stage.time("200 puts", lambda: [jobs.put(VALUE) for _ in range(ITEMS)])
-    stage.time("200 gets", lambda: [jobs.get() for _ in range(ITEMS)])
+    stage.time("200 puts", lambda: jobs.put(VALUE), times=ITEMS)
+    stage.time("200 gets", jobs.get, times=ITEMS)
     with client.session(600) as session, stage.timed("200 claims"):
         for _ in range(ITEMS):
             with jobs.claim(session):
@@ -50,9 +51,9 @@ def queue(stage: Stage, n: int) -> None:
 def queue_redis(stage: Stage, n: int) -> None:
     redis = stage.redis()
     redis.rpush("q", *[VALUE] * (n + 2 * ITEMS))
-    stage.time("200 puts", lambda: [redis.rpush("q", VALUE) for _ in range(ITEMS)])
-    stage.time("200 gets", lambda: [redis.blpop("q") for _ in range(ITEMS)])
-    stage.time("200 claims", lambda: [redis.lrem("held", 1, redis.blmove("q", "held", 0)) for _ in range(ITEMS)])
+    stage.time("200 puts", lambda: redis.rpush("q", VALUE), times=ITEMS)
+    stage.time("200 gets", lambda: redis.blpop("q"), times=ITEMS)
+    stage.time("200 claims", lambda: redis.lrem("held", 1, redis.blmove("q", "held", 0)), times=ITEMS)
 
 
 @row(1_000, 100_000)
@@ -63,7 +64,7 @@ def items(stage: Stage, n: int) -> None:
     with stage.timed("120 puts"):
         for _ in range(120):
             jobs.put(bytes(n))
-    stage.time("50 gets", lambda: [jobs.get() for _ in range(50)])
+    stage.time("50 gets", jobs.get, times=50)
     with client.session(600) as session, stage.timed("50 claims"):
         for _ in range(50):
             with jobs.claim(session):
@@ -76,8 +77,8 @@ def items_redis(stage: Stage, n: int) -> None:
     with stage.timed("120 puts"):
         for _ in range(120):
             redis.rpush("q", bytes(n))
-    stage.time("50 gets", lambda: [redis.blpop("q") for _ in range(50)])
-    stage.time("50 claims", lambda: [redis.lrem("held", 1, redis.blmove("q", "held", 0)) for _ in range(50)])
+    stage.time("50 gets", lambda: redis.blpop("q"), times=50)
+    stage.time("50 claims", lambda: redis.lrem("held", 1, redis.blmove("q", "held", 0)), times=50)
 
 
 Call = Callable[[], Awaitable[object]]
@@ -143,7 +144,8 @@ async def workers_redis(stage: Stage, n: int) -> None:
         await redis.blpop(name)
 
     async def claim(name: str) -> None:
-        await redis.lrem("held", 1, await redis.blmove(name, "held", 0))
+        item: Any = await redis.blmove(name, "held", 0)
+        await redis.lrem("held", 1, item)
 
     async with Redis(host=HOST, port=port, max_connections=n + 1, socket_timeout=TIMEOUT_S) as redis:
         await asyncio.gather(*(redis.ping() for _ in range(n + 1)))  # opens a connection for each worker

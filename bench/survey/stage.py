@@ -99,7 +99,10 @@ class Stage:
         return self.cluster(1, *flags)[0]
 
     def client(self, node: Server) -> BlockingClient:
-        return self._exits.enter_context(connect_sync(node))
+        """Return a client that has connected already, so that no line pays for that."""
+        client = self._exits.enter_context(connect_sync(node))
+        client.get("a", serializable=True)
+        return client
 
     def redis(self) -> Any:
         """Start Redis, and return a client of redis-py."""
@@ -154,11 +157,12 @@ class Stage:
         self._append(_SAMPLES_FILE, json.dumps(asdict(sample)))
         print(f"{self.side} {self.row}={self.size}, {line}: {sample.cpu_s:.3f} s", file=sys.stderr, flush=True)
 
-    def time(self, line: str, work: Callable[[], object] | list[str], stdin: bytes = b"") -> None:
+    def time(self, line: str, work: Callable[[], object] | list[str], stdin: bytes = b"", *, times: int = 1) -> None:
         """Time a function or a command, unless `only` leaves the line out. Later lines must not depend on the work."""
         if self.wants(line):
             with self.timed(line):
-                self.run(work, stdin) if isinstance(work, list) else work()
+                for _ in range(times):
+                    self.run(work, stdin) if isinstance(work, list) else work()
 
     def time_on_loops(self, line: str, node: Server, work: Callable[[Client], Awaitable[object]]) -> None:
         """Time the same work on Trio and on asyncio."""
