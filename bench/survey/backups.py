@@ -70,10 +70,9 @@ def time_restart(stage: Stage, node: Server) -> None:
 
 
 @row(10_000, 100_000)
-def copies(stage: Stage, n: int) -> None:
-    """n keys are exported, imported and mirrored."""
+def export(stage: Stage, n: int) -> None:
+    """n keys are exported, and imported into the same store."""
     node = stage.node()
-    for_etcd = stage.directory / "for-etcd"
     fill(stage.client(node), n)
     with stage.timed("export"):
         lines = stage.run(command(node, "export"), into="lines")
@@ -81,7 +80,16 @@ def copies(stage: Stage, n: int) -> None:
     few = stage.directory / "few"
     few.write_text("".join(lines.read_text().splitlines(keepends=True)[:: max(1, n // 10)]))
     stage.time("import of 10 unchanged keys", command(node, "import", few))
+
+
+@row(3_000, 30_000)
+def copies(stage: Stage, n: int) -> None:
+    """n keys are copied to a new cluster: by a file of lines, by a file of etcd, and by a mirror."""
+    node = stage.node()
+    for_etcd = stage.directory / "for-etcd"
+    fill(stage.client(node), n)
     if stage.wants("import of new keys"):
+        lines = stage.run(command(node, "export"), into="lines")
         target = stage.node()
         stage.time("import of new keys", command(target, "import", lines))
         target.stop()

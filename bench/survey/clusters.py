@@ -13,7 +13,7 @@ from survey.row import row
 from survey.stage import Stage, on_asyncio
 
 
-@row(5_000, 50_000)
+@row(3_000, 30_000)
 def three_nodes(stage: Stage, n: int) -> None:
     """Three nodes with n keys: writes, reads and locks, the restart of a follower, and a fourth member."""
     leader, follower, _ = members = stage.cluster(3)
@@ -30,7 +30,7 @@ def three_nodes(stage: Stage, n: int) -> None:
 three_nodes.peer("etcd")(three_nodes.work)
 
 
-@row(5_000, 50_000)
+@row(3_000, 30_000)
 def secure(stage: Stage, n: int) -> None:
     """The same writes, reads and locks on three nodes with TLS and an ordinary user, and logins."""
     with secured.with_tls(stage.directory / "certificates"):

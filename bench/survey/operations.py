@@ -48,7 +48,7 @@ async def quotas(stage: Stage, n: int) -> None:
                 await asyncio.gather(*(client.quota_remove(f"tenant{one}/") for one in batch))
 
 
-@row(10_000, 100_000)
+@row(5_000, 50_000)
 def explain(stage: Stage, n: int) -> None:
     """`coord explain` reads n lines of dense warnings, and n/10 lines of rare warnings or of a node's restarts."""
     (node,) = stage.new_nodes(1, "--log-level=info", "--log-format=json")

@@ -31,7 +31,7 @@ def start(stage: Stage, n: int) -> None:
         stage.time("program: import", python("import coord"))
         stage.time("program: import and get", python(f"{connect}; client.get('a')"))
         stage.time("program: import and lock", python(f"{connect}\nwith client, client.lock('a'): pass"))
-        stage.time("program: import coord.testing", python("import coord.testing"))
+        stage.time("program: import the test cluster", python("from coord.testing import open_cluster"))
 
 
 start.peer("etcd")(start.work)
