@@ -158,9 +158,9 @@ async def workers_redis(stage: Stage, n: int) -> None:
 
 @row(30, 1_000)
 async def supervisor(stage: Stage, n: int) -> None:
-    """A supervisor with a concurrency of n works off 1 500 items, or 50 n if those are fewer. Each takes 50 ms."""
+    """A supervisor with a concurrency of n works off 1 200 items, or 40 n if those are fewer. Each takes 50 ms."""
     node = stage.node()
-    count = min(1_500, 50 * n)
+    count = min(1_200, 40 * n)
     await time_supervisor(stage, "backlog", node, count)
     line = f"backlog, round trip of {ROUND_TRIP_MS} ms"
     if stage.wants(line) and stage.has("go"):

@@ -27,7 +27,7 @@ def of_today(samples: list[Sample]) -> str:
             (
                 *(name, ", ".join(str(one.size) for one in ours), ", ".join(f"{one.cpu_s:.3f}" for one in ours)),
                 *(_growth(ours), f"{large.client_s:.3f}", f"{large.server_s:.3f}"),
-                *(f"{large.requests:.0f}", f"{large.sent_mb:.1f}", f"{large.wall_s:.1f}"),
+                *(f"{large.requests:.0f}", f"{large.sent_mb:.1f}", ", ".join(f"{one.wall_s:.1f}" for one in ours)),
                 f"{best.side} {best.client_s:.3f} + {best.server_s:.3f}" if best else NONE,
                 _ratio(large, best) if best else NONE,
             )

@@ -13,6 +13,8 @@ import pytest
 
 from tests.bench.programs import BENCH, run
 
+pytestmark = pytest.mark.slow  # importing the rows takes half a second
+
 Module = Callable[[str], ModuleType]
 
 
@@ -29,7 +31,7 @@ def test_a_line_has_its_growth_and_its_ratio_to_the_cheapest_peer_at_the_large_s
     samples = [sample(module, *cost) for cost in (*costs, ("earlier", 100, 1))]
     samples += [sample(module, "coord", 10, 0, "alone"), sample(module, "redis", 10, 1, "only the peer's")]
     get, alone = cells(module("survey.tables").of_today(samples))
-    assert get[:9] == ["queue: get", "10, 100", "0.080, 8.000", "2.0", "2.000", "6.000", "200", "0.5", "1.0"]
+    assert get[:9] == ["queue: get", "10, 100", "0.080, 8.000", "2.0", "2.000", "6.000", "200", "0.5", "1.0, 1.0"]
     assert get[9:] == ["redis 0.500 + 1.500", "4.00"]
     assert alone == ["queue: alone", "10", "0.000", "–", "0.000", "0.000", "20", "0.5", "1.0", "–", "–"]
 
@@ -71,7 +73,6 @@ def test_unknown_rows_and_bad_sizes_are_refused(module: Module, text: str) -> No
         module("wide").chosen_row(text)
 
 
-@pytest.mark.slow
 def test_a_row_counts_the_requests_and_bytes_of_only_the_chosen_line(module: Module) -> None:
     wide = module("wide")
     (gets,), notes, is_well = wide.run_apart(wide.ROWS["values"], 10_000, "coord", BENCH.parent / "src", "20 gets")
@@ -83,7 +84,6 @@ def test_a_row_counts_the_requests_and_bytes_of_only_the_chosen_line(module: Mod
 
 
 @pytest.mark.nightly
-@pytest.mark.slow
 def test_every_row_runs_or_says_what_it_needs(module: Module) -> None:
     printed = run("wide.py", "--sizes=3").stdout
     for name in module("wide").ROWS:
@@ -91,7 +91,6 @@ def test_every_row_runs_or_says_what_it_needs(module: Module) -> None:
 
 
 @pytest.mark.nightly
-@pytest.mark.slow
 def test_an_earlier_commit_is_measured_beside_the_checkout(tmp_path: Path) -> None:
     printed = run("wide.py", "sessions=2,4", "--earlier=HEAD", "--json", tmp_path / "json").stdout
     assert "after ÷ before" in printed
