@@ -186,7 +186,7 @@ def test_the_search_for_deletes_begins_at_the_compaction_and_ends_once_all_keys_
     def watch(prefix: bytes, since: int) -> nullcontext:
         watched.append((prefix, since))
         if since < 9:
-            raise Compacted("compacted", details=[9])
+            raise Compacted("compacted", 9)
         return nullcontext(SimpleNamespace(next=lambda _: unread.pop(0)))
 
     verification = verification_of({}, {b"job": 0, b"job/a": 0})
