@@ -35,23 +35,25 @@ def _discover(line: Parsed, settings: Settings) -> None:
             if line.on("watch"):
                 exit_when_reader_closes()
                 _follow(view, lambda update: show(printer.changes(update)))
-            show(printer.instances(ServiceUpdate(view.instances, view.instances, ())))
+            instances = view.instances
+            show(printer.instances(ServiceUpdate(instances, instances, ())))
     except Interrupted:
         return
 
 
 def _follow(view: BlockingDiscovery, show_update: Callable[[ServiceUpdate], None]) -> None:
     """Show the instances, and then each change, forever."""
-    show_update(ServiceUpdate(view.instances, view.instances, ()))
+    # Read the view once for each update. It goes on changing while a slow reader holds up the output.
     before = view.instances
+    show_update(ServiceUpdate(before, before, ()))
     is_stale = False
     while True:
         instances = view.instances
-        if instances != before:
-            addresses = {one.address for one in instances}
-            gone = [one for one in before if one.address not in addresses]
-            show_update(ServiceUpdate(instances, [one for one in instances if one not in before], gone))
-            before = instances
+        if instances is not before and instances != before:
+            shown = {one.address: one for one in before}
+            came = [one for one in instances if (old := shown.pop(one.address, None)) is not one and old != one]
+            show_update(ServiceUpdate(instances, came, list(shown.values())))
+        before = instances
         if view.is_stale != is_stale:
             is_stale = not is_stale
             show_message(_UNREACHABLE if is_stale else _REACHABLE)
