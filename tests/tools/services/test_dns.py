@@ -7,15 +7,17 @@ import random
 import socket
 import sys
 from contextlib import asynccontextmanager
+from copy import deepcopy
 from functools import partial
+from zlib import crc32
 
 import pytest
 import trio
-from dns import asyncquery, flags, message, rcode
+from dns import asyncquery, flags, message, rcode, rdatatype
 
 from bench.launcher import free_port
-from coord.tools.services import catalog, dns_aliases, dns_server, hosts, names
-from coord.tools.services.dns_records import place_of, service_records
+from coord.tools.services import catalog, dns_aliases, dns_records, dns_server, hosts, names
+from coord.tools.services.dns_records import ServiceRecords
 from coord.tools.services.dns_zone import Zone
 from tests.cli.runners import clean_environ, run_here
 
@@ -44,12 +46,18 @@ V6 = "fe800000000000000000000000000001.addr.coord."
 OWN_IP = bytes([127, 0, 0, 5])
 
 
+def records_of(addresses, resolved, ttl_s=0):
+    records = ServiceRecords(ttl_s, resolved)
+    for address in addresses:
+        records.add(address)
+    return records
+
+
 def zone_of(ttl_s=0, udp_bytes_max=8192):
     async def lookup(name, is_leaf):
         if name.lower() not in SERVICES:
             return rcode.NXDOMAIN
-        places = list(filter(None, map(place_of, SERVICES[name.lower()])))
-        return service_records(places, {"db.example": [bytes([10, 0, 0, 9])]}, ttl_s)
+        return records_of(SERVICES[name.lower()], {"db.example": [bytes([10, 0, 0, 9])]}, ttl_s).records()
 
     return Zone(lookup, ttl_s, udp_bytes_max)
 
@@ -341,15 +349,55 @@ async def test_an_alias_follows_its_service_without_the_resolver(coord_cluster):
 
 
 @pytest.mark.coord_cluster(size=1)
-async def test_records_are_built_once_for_each_change(coord_cluster, monkeypatch):
-    builds = []
-    monkeypatch.setattr(catalog, "service_records", lambda *given: builds.append(1) or service_records(*given))
+async def test_a_change_builds_only_its_own_records_and_a_query_none(coord_cluster, monkeypatch):
+    built = []
+    record = dns_records.record
+    monkeypatch.setattr(dns_records, "record", lambda *given: built.append(given) or record(*given))
     async with coord_cluster.client() as client, serving(client) as answer:
-        for count in (1, 2):
+        for count in range(1, 5):
             await register(client, "Api", f"10.0.0.{count}:80", count)
             await trio.sleep(1)
             assert [len(await answer("Api", kind)) for kind in ("A", "SRV", "A")] == [count] * 3
-            assert len(builds) == count
+            assert len(built) == 3 * count
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_the_records_do_not_depend_on_the_changes_that_led_to_them(seed):
+    choose = random.Random(seed).choice
+    addresses = [
+        *BIG[:8],
+        *SERVICES[b"api"],
+        "http://10.0.0.1",
+        "db:80",
+        "http://db",
+        "db.:80",
+        "db",
+        "a.service.coord:1",
+    ]
+    resolved, present = {}, set()
+    records = ServiceRecords(0, resolved)
+
+    def content(one):
+        return one.by_type, one.additional, one.is_unresolved, set(one.ips), one.aliases
+
+    for _ in range(300):
+        earlier = records.records()
+        earlier_content = deepcopy(content(earlier))
+        address = choose(addresses)
+        present ^= {address}
+        (records.add if address in present else records.discard)(address)
+        if (host := choose(["db", "db."])) in records.host_names:
+            resolved[host] = choose([[], [bytes([10, 0, 0, 1])], [bytes([10, 0, 0, 99]), bytes(16)]])
+            records.note_resolved(host)
+        fresh = records_of(sorted(present), resolved)
+        assert (content(records.records()), records.host_names) == (content(fresh.records()), fresh.host_names)
+        assert content(earlier) == earlier_content
+
+
+def test_records_have_the_order_in_which_every_release_truncates_them():
+    records = records_of(BIG[:50], {}).records().by_type
+    assert records[rdatatype.A] == sorted(records[rdatatype.A], key=lambda one: crc32(one[-4:]))
+    assert records[rdatatype.SRV] == sorted(records[rdatatype.SRV], key=crc32)
 
 
 @pytest.mark.slow

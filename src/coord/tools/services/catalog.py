@@ -6,7 +6,7 @@ every key, and would receive every write.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from contextlib import suppress
 from random import Random
 from typing import Final
@@ -20,11 +20,10 @@ from coord.client.recipes.views.cache.state import RELIST_PAUSE_S, CacheState
 from coord.client.recipes.views.discovery.instances import decode_instance
 from coord.client.recipes.views.discovery.state import ServiceView
 from coord.errors import CoordError, PermissionDenied
-from coord.tools.services.dns_records import Place, Records, place_of, service_records
+from coord.tools.services.dns_records import Records, ServiceRecords
 from coord.tools.services.hosts import LOOKUPS_MAX, Hosts
 from coord.tools.services.names import Names, by_preference
 from coord.tools.services.status import REACHABLE, UNREACHABLE, Status
-from coord.types import KeyValue
 
 SERVICES_MAX: Final = 1000
 WAITERS_MAX: Final = 256
@@ -52,35 +51,32 @@ class _Entry:
         """The DNS response code to return instead of records, or None if the service has instances."""
         self.settled = trio.Event()
         self.scope = trio.CancelScope()
-        self.hosts = Hosts(nursery, self._on_change, report, retries)
+        self.hosts = Hosts(nursery, self._on_resolved, report, retries)
         self._nursery = nursery
-        self._ttl_s = ttl_s
-        self._places: list[Place] = []
-        self._records: Records | None = None
+        self._records = ServiceRecords(ttl_s, self.hosts.addresses)
 
     def records(self) -> Records | Rcode:
-        """Return the service's DNS records, or the response code that says why there are none.
+        """Return the service's DNS records, or the response code that says why there are none."""
+        return self._records.records() if self.failure is None else self.failure
 
-        The records are built on demand, so a burst of changes costs one build.
-        """
-        if self.failure is not None:
-            return self.failure
-        if self._records is None:
-            self._records = service_records(self._places, self.hosts.addresses, self._ttl_s)
-        return self._records
-
-    def update(self, kvs: Mapping[bytes, KeyValue]) -> None:
-        """Update the service's instances from `kvs`, which has all of its keys."""
-        if self.view._update(kvs):
-            self._places = [place for one in self.view if (place := place_of(one.address))]
-            self.hosts.follow({place.host_name for place in self._places if place.host_name and not place.is_alias})
+    def update(self, state: CacheState) -> None:
+        """Update the service's instances from `state`, the copy of its keys."""
+        for address, instance in self.view._update(state).items():
+            if instance is None:
+                self._records.discard(address)
+            else:
+                self._records.add(address)
+        self.hosts.follow(self._records.host_names)
         self.failure = None if len(self.view) else Rcode.NXDOMAIN
-        self._on_change()
+        self._settle_if_resolved()
         if not self.settled.is_set():
             self._nursery.start_soon(self._settle_without_hosts)
 
-    def _on_change(self) -> None:
-        self._records = None
+    def _on_resolved(self, host_name: str) -> None:
+        self._records.note_resolved(host_name)
+        self._settle_if_resolved()
+
+    def _settle_if_resolved(self) -> None:
         if self.hosts.are_resolved:
             self.settled.set()
 
@@ -208,10 +204,10 @@ class Catalog:
         prefix = entry.view._prefix
         state.replace(await self._client.range_response(prefix, prefix=True))
         # Serve the instances that were just read right away, in case one of the user's limits rejects the watch.
-        entry.update(state.kvs)
+        entry.update(state)
         async with self._client.watch(prefix, prefix=True, since=state.revision + 1) as watch:
             while True:
-                entry.update(state.kvs)
+                entry.update(state)
                 self._status.set("" if watch.is_live else UNREACHABLE)
                 state.apply(await watch.news())
 
@@ -225,6 +221,6 @@ class Catalog:
         if entry.failure is Rcode.SERVFAIL:
             with suppress(CoordError):
                 prefix = entry.view._prefix
-                kvs = (await self._client.range_response(prefix, prefix=True, serializable=True)).kvs
-                if any(decode_instance(prefix, kv) for kv in kvs) and entry.failure is Rcode.SERVFAIL:
-                    entry.update({kv.key: kv for kv in kvs})
+                found = await self._client.range_response(prefix, prefix=True, serializable=True)
+                if any(decode_instance(prefix, kv) for kv in found.kvs) and entry.failure is Rcode.SERVFAIL:
+                    entry.update(CacheState({kv.key: kv for kv in found.kvs}))

@@ -14,7 +14,7 @@ import trio
 from attrs import evolve
 from dns.rcode import Rcode
 
-from coord.tools.services.dns_records import Records, service_records
+from coord.tools.services.dns_records import Records, with_alias_ips
 
 ALIASES_MAX: Final = 256
 """The most alias names that one query follows. It is limited because each one becomes a watched service."""
@@ -28,14 +28,14 @@ async def with_aliases(own: Records, find: _Find, ttl_s: int) -> Records:
     An alias is an instance whose address is another name in the `coord.` zone. `find` looks up such a name.
     """
     found = await _all_behind(own.aliases, find)
-    hosts = dict(own.hosts)
+    ips_of = {}
     is_unresolved = own.is_unresolved
     for alias in own.aliases:
         chain = _chain(alias, found)
-        hosts[alias] = sorted({ip for one in chain for ip in one.ips})
+        ips_of[alias] = sorted({ip for one in chain for ip in one.ips})
         is_loop = all(one.aliases for one in chain)
         is_unresolved |= is_loop or any(one.is_unresolved for one in chain)
-    records = service_records(own.places, hosts, ttl_s)
+    records = with_alias_ips(own, ips_of, ttl_s)
     return evolve(records, is_unresolved=is_unresolved and not records.ips)
 
 

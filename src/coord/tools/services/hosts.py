@@ -26,10 +26,10 @@ _NO_SUCH_HOST: Final = (socket.EAI_NONAME, socket.EAI_NODATA)
 
 @define(eq=False)
 class Hosts:
-    """The last known addresses of some host names. `on_change` is called when they have changed."""
+    """The last known addresses of some host names. `on_change` is called with each name that has new ones."""
 
     _nursery: trio.Nursery
-    _on_change: Callable[[], None]
+    _on_change: Callable[[str], None]
     _report: Callable[[str], None]
     _retries: trio.CapacityLimiter
     """The limiter for retries of failed lookups, shared by all services. An unresponsive name server blocks a thread
@@ -70,5 +70,5 @@ class Hosts:
                     status.set(f"the host {name} cannot be resolved: {error.strerror}")
                 if ips is not None and ips != self.addresses.get(name) and not scope.cancel_called:
                     self.addresses[name] = ips
-                    self._on_change()
+                    self._on_change(name)
                 await trio.sleep(REFRESH_S if ips else RETRY_S)

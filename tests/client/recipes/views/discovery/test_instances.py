@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+from contextlib import ExitStack
 from itertools import count
 from random import Random
 from typing import Any
 
 import pytest
 
+from coord.client.recipes.views.cache.state import CacheState
+from coord.client.recipes.views.discovery import state
 from coord.client.recipes.views.discovery.instances import (
     Instance,
     decode_instance,
@@ -15,9 +18,10 @@ from coord.client.recipes.views.discovery.instances import (
     service_prefix,
 )
 from coord.client.recipes.views.discovery.state import Picker, ServiceView
+from coord.client.responses import Batch
 from coord.errors import NoInstance
 from coord.protocol.services import DOCUMENT_BYTES_MAX, encode_document
-from coord.types import KeyValue, LeaseId, Revision
+from coord.types import Event, EventType, KeyValue, LeaseId, Revision
 
 
 def pair(lease: int, value: bytes, key: bytes | None = None, created: int = 5, modified: int = 0) -> KeyValue:
@@ -38,7 +42,7 @@ class View(ServiceView):
         super().__init__("api", Random(1), lambda: self.now)
 
     def show(self, *kvs: KeyValue) -> bool:
-        return self._update({kv.key: kv for kv in kvs})
+        return bool(self._update(CacheState({kv.key: kv for kv in kvs})))
 
     @property
     def addresses(self) -> list[str]:
@@ -195,3 +199,70 @@ def test_where_filters_the_instances_and_no_match_is_a_clear_error() -> None:
         view.pick()
     view._set_live(True)
     assert (view.is_stale, view.stale_since) == (False, None)
+
+
+def write(cache: CacheState, *events: Event) -> CacheState:
+    cache.apply([Batch(Revision(cache.revision + 1), events)])
+    return cache
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_the_list_follows_any_series_of_events(seed: int) -> None:
+    random = Random(seed)
+    view, cache = View(), CacheState()
+
+    def an_event() -> Event:
+        kv = an_instance(random.randint(1, 12), random.choice("abcdefgh"), zone=random.choice("xy"))
+        spoiled = pair(kv.lease, b"no instance")
+        return random.choice(
+            [*3 * [Event(EventType.PUT, kv)], Event(EventType.DELETE, kv), Event(EventType.PUT, spoiled)]
+        )
+
+    for _ in range(200):
+        before, version = {one.address: one for one in view}, view.version
+        changes = view._update(write(cache, *(an_event() for _ in range(random.randrange(4)))))
+        oldest_first = sorted(cache.kvs.values(), key=lambda kv: kv.create_revision)
+        after = {one.address: one for kv in oldest_first if (one := decode_instance(b"api/instance/", kv))}
+        assert [(one, one.key) for one in view] == [(after[address], after[address].key) for address in sorted(after)]
+        assert changes == {key: after.get(key) for key in before | after if before.get(key) != after.get(key)}
+        assert view.version == version + bool(changes)
+        assert view._by_address.keys() == after.keys()
+
+
+def test_a_change_decodes_and_compares_only_its_own_instance(monkeypatch: pytest.MonkeyPatch) -> None:
+    view = View()
+    cache = CacheState({kv.key: kv for kv in (an_instance(lease, f"host-{lease}") for lease in range(1, 100))})
+    view._update(cache)
+    seen = []
+    monkeypatch.setattr(state, "decode_instance", lambda *given: seen.append("decoded") or decode_instance(*given))
+    monkeypatch.setattr(Instance, "__ne__", lambda *_: seen.append("compared") or True)
+    assert list(view._update(write(cache, Event(EventType.PUT, an_instance(7, "host-7", zone="x"))))) == ["host-7"]
+    assert seen == ["decoded", "compared"]
+
+
+def test_a_pick_looks_at_few_instances_among_many() -> None:
+    class Counted(list[Instance]):
+        looks = 0
+
+        def __getitem__(self, place: Any) -> Any:
+            self.looks += 1
+            return super().__getitem__(place)
+
+        def __iter__(self) -> Any:
+            raise AssertionError("the pick walks through all instances")
+
+    instances = Counted(Instance(f"{number:04}") for number in range(1000))
+    picker = Picker(Random(1))
+    with ExitStack() as blocks:
+        for policy in 30 * ("least_used", "round_robin", "random"):
+            blocks.enter_context(picker.using(picker.pick(instances, policy, None)))
+    assert instances.looks <= 90 * 12
+
+
+def test_the_least_used_are_taken_in_turn_when_all_are_in_use() -> None:
+    view = View()
+    view.show(*(an_instance(number, address) for number, address in enumerate("abcd", 1)))
+    with ExitStack() as blocks:
+        for address in "abbccd":
+            blocks.enter_context(view.use(where=Instance(address).__eq__))
+        assert [view.pick("least_used").address for _ in range(4)] == list("adad")

@@ -85,4 +85,4 @@ class Discovery(ServiceView, AbstractAsyncContextManager["Discovery"]):
 
     def _refresh(self) -> bool:
         self._set_live(self._informer.cache.is_live)
-        return self._update(self._informer.cache.kvs)
+        return bool(self._update(self._informer.cache.state))

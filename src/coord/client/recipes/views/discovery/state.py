@@ -2,22 +2,25 @@
 
 from __future__ import annotations
 
-from bisect import bisect_right
+from bisect import bisect_left, bisect_right
 from collections import Counter
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager
+from operator import attrgetter
 from random import Random
-from typing import Literal
+from typing import Final, Literal
 
 from attrs import define, field
 
 from coord.client.program.arguments import wrong_type
+from coord.client.recipes.views.cache.state import CacheState
 from coord.client.recipes.views.discovery.instances import Instance, decode_instance, service_prefix
 from coord.client.txn import Key, key_bytes
 from coord.errors import NoInstance
-from coord.types import KeyValue, Revision
+from coord.types import KeyValue
 
 Policy = Literal["round_robin", "random", "least_used"]
+_ADDRESS: Final = attrgetter("address")
 
 
 @define(eq=False)
@@ -34,30 +37,36 @@ class Picker:
         """Return one of `instances`, which are sorted by address; None if there is none."""
         if policy not in ("round_robin", "random", "least_used"):
             raise ValueError(f"unknown policy {policy!r}: use round_robin, random or least_used")
-        if where is not None:
-            if not callable(where):
-                raise wrong_type("where", "a function", where)
-            instances = [instance for instance in instances if where(instance)]
-        if not instances:
-            return None
-        if policy == "random":
-            return self.random.choice(instances)
-        if policy == "least_used":
-            least = min(self._in_use[instance.address] for instance in instances)
-            instances = [instance for instance in instances if self._in_use[instance.address] == least]
-        return self._next(instances)
-
-    def _next(self, instances: Sequence[Instance]) -> Instance:
-        if self._last is None:
+        if where is not None and not callable(where):
+            raise wrong_type("where", "a function", where)
+        if policy == "random" or self._last is None:
+            if where is not None:
+                instances, where = list(filter(where, instances)), None
+            if not instances:
+                return None
             # Start at a random instance, so that clients that start together do not all pick the same one first.
-            chosen = self.random.choice(instances)
+            start = self.random.randrange(len(instances))
+            if policy == "random":
+                return instances[start]
         else:
             # Continue after the address that was picked last, instead of keeping an index. That way no instance is
             # skipped or repeated when others are added or removed.
-            place = bisect_right(instances, self._last, key=lambda instance: instance.address)
-            chosen = instances[place % len(instances)]
-        self._last = chosen.address
+            start = bisect_right(instances, self._last, key=_ADDRESS)
+        # The negative indexes run from `start` to the end, and the others from the beginning to `start`.
+        in_turn = filter(where, map(instances.__getitem__, range(start - len(instances), start)))
+        chosen = self._least_used(in_turn) if policy == "least_used" else next(in_turn, None)
+        if chosen is not None:
+            self._last = chosen.address
         return chosen
+
+    def _least_used(self, instances: Iterable[Instance]) -> Instance | None:
+        """Return the first of the least used instances. The search ends at an unused one, since none can beat it."""
+        used = []
+        for instance in instances:
+            if instance.address not in self._in_use:
+                return instance
+            used.append(instance)
+        return min(used, key=lambda instance: self._in_use[instance.address], default=None)
 
     @contextmanager
     def using(self, instance: Instance) -> Iterator[Instance]:
@@ -79,7 +88,11 @@ class ServiceView:
         self._prefix = service_prefix(service)
         self._picker = Picker(random)
         self._clock = clock
-        self._decoded: dict[bytes, tuple[Revision, Instance | None]] = {}
+        self._source: dict[bytes, KeyValue] | None = None
+        """The cache's dict as of the last update. The cache creates a new dict whenever it reads the service again."""
+        self._by_key: dict[bytes, Instance] = {}
+        self._by_address: dict[str, dict[bytes, Instance]] = {}
+        """The registrations of each address, by key."""
         self._instances: tuple[Instance, ...] = ()
         self._version = 0
         self._stale_since: float | None = None
@@ -163,31 +176,55 @@ class ServiceView:
     def _resume(self) -> None:
         """Restart the updates after a fork. This hook does nothing here; the blocking client overrides it."""
 
-    def _update(self, kvs: Mapping[bytes, KeyValue]) -> bool:
-        """Rebuild the list of instances from `kvs`, all keys of the service, and return whether it has changed.
+    def _update(self, cache: CacheState) -> dict[str, Instance | None]:
+        """Apply what has happened to the service's keys since the last call.
+
+        Return the instances that are new or have changed, by address, and None for each address that is gone.
+        """
+        keys: Iterable[bytes] = {key for key, _ in cache.take_written()}
+        addresses = set[str]()
+        if cache.kvs is not self._source:
+            keys = self._source = cache.kvs
+            addresses.update(map(_ADDRESS, self._instances))
+            self._by_key, self._by_address = {}, {}
+        for key in keys:
+            if (old := self._by_key.pop(key, None)) is not None:
+                del self._by_address[old.address][key]
+                addresses.add(old.address)
+            if key in cache.kvs and (new := decode_instance(self._prefix, cache.kvs[key])) is not None:
+                self._by_key[key] = self._by_address.setdefault(new.address, {})[key] = new
+                addresses.add(new.address)
+        return self._list_again(addresses) if addresses else {}
+
+    def _list_again(self, addresses: Iterable[str]) -> dict[str, Instance | None]:
+        """Bring the list of instances up to date at these addresses, and return the changes."""
+        changes = {}
+        # Build a new tuple, because other threads read the old one without a lock.
+        instances: list[Instance] = []
+        copied = 0
+        for address in sorted(addresses):
+            place = bisect_left(self._instances, address, copied, key=_ADDRESS)
+            instances += self._instances[copied:place]
+            is_listed = place < len(self._instances) and self._instances[place].address == address
+            copied = place + is_listed
+            if (newest := self._newest_at(address)) is not None:
+                instances.append(newest)
+            if newest != (self._instances[place] if is_listed else None):
+                changes[address] = newest
+        self._instances = (*instances, *self._instances[copied:])
+        self._version += bool(changes)
+        return changes
+
+    def _newest_at(self, address: str) -> Instance | None:
+        """Return the instance at an address, or forget the address if it has none.
 
         An instance that restarted or lost its session has two keys with the same address until the old lease expires.
         The newer key wins.
         """
-        # Decode only the keys that have changed. Decoding all instances of a large service on every change would
-        # dominate the cost.
-        self._decoded = {
-            kv.key: known
-            if (known := self._decoded.get(kv.key)) is not None and known[0] == kv.mod_revision
-            else (kv.mod_revision, decode_instance(self._prefix, kv))
-            for kv in kvs.values()
-        }
-        found: dict[str, Instance] = {}
-        for _, instance in self._decoded.values():
-            if instance is None:
-                continue
-            other = found.get(instance.address)
-            if other is None or other.revision < instance.revision:
-                found[instance.address] = instance
-        before, self._instances = self._instances, tuple(found[address] for address in sorted(found))
-        is_changed = before != self._instances
-        self._version += is_changed
-        return is_changed
+        if registrations := self._by_address.get(address):
+            return min(registrations.values(), key=lambda instance: (-instance.revision, instance.key))
+        self._by_address.pop(address, None)
+        return None
 
     def _set_live(self, is_live: bool) -> None:
         if is_live:

@@ -49,6 +49,8 @@ class BlockingDiscovery(ServiceView, AbstractContextManager["BlockingDiscovery"]
         """Mark the view as stale in a forked child. Its updates restart when it is next used (S21)."""
         if not self._how_to_enter:
             self._set_live(False)
+        # The fork may have interrupted an update, so let the next one start from scratch.
+        self._source = None
         # Reseed the random generator. Otherwise all forked workers of a server would pick the same first instance.
         self._random.seed()
         self._picker = Picker(self._random)
@@ -143,4 +145,4 @@ class BlockingDiscovery(ServiceView, AbstractContextManager["BlockingDiscovery"]
 
     def _refresh(self) -> bool:
         self._set_live(self._informer.cache.is_live)
-        return self._update(self._informer.cache.kvs)
+        return bool(self._update(self._informer.cache.state))
