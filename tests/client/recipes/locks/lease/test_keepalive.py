@@ -5,7 +5,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import AsyncExitStack, contextmanager
 from random import Random
 from typing import Any
 
@@ -14,6 +14,8 @@ import trio
 
 from coord.client import requests
 from coord.client.client import Client, connect
+from coord.client.recipes.locks.lease import keepalive
+from coord.client.recipes.locks.lease.deadline import LeaseDeadline
 from coord.client.sync import threads
 from coord.errors import LockLost, Unavailable
 from coord.protocol.cluster_ids import restored_id
@@ -226,3 +228,53 @@ def test_a_restore_ends_sessions_and_cancels_their_locks() -> None:
                 assert not session.is_lost
 
     run(test)
+
+
+def test_a_session_costs_no_more_among_many(monkeypatch: pytest.MonkeyPatch) -> None:
+    is_lost = LeaseDeadline.is_lost.fget
+    looks = []
+    monkeypatch.setattr(LeaseDeadline, "is_lost", property(lambda one: looks.append(one) or is_lost(one)))
+
+    def looks_at_each(count: int) -> float:
+        async def work(client: Client) -> None:
+            async with AsyncExitStack() as stack:
+                sessions = [await stack.enter_async_context(client.session(ttl=9)) for _ in range(count)]
+                await trio.sleep(10)
+                assert not any(session.is_lost for session in sessions)
+
+        looks.clear()
+        lives(MachineNode(), work)
+        return len(looks) / count
+
+    monkeypatch.setattr(keepalive, "LEASES_PER_REQUEST", 4)
+    assert looks_at_each(80) <= 1.2 * looks_at_each(10)
+
+
+def test_each_lease_is_renewed_after_a_third_of_its_ttl_whenever_it_was_opened() -> None:
+    node = MachineNode()
+
+    async def work(client: Client) -> None:
+        async with client.session(ttl=600):
+            await trio.sleep(0.1)
+            async with client.session(ttl=2) as short:
+                await trio.sleep(2 / 3 - 0.01)
+                assert node.renewals == []
+                await trio.sleep(0.02)
+                assert node.renewals == [[short.lease]]
+                assert client._keepalive._renewals.long_stall_s() == 2 / 5
+            assert client._keepalive._renewals.long_stall_s() == 600 / 5
+
+    lives(node, work)
+
+
+def test_a_session_ends_as_soon_as_a_renewal_finds_its_lease_gone() -> None:
+    node = MachineNode()
+
+    async def work(client: Client) -> None:
+        async with client.session(ttl=9) as session:
+            began_at = trio.current_time()
+            node.expire(session.lease)
+            await session.wait_lost()
+            assert trio.current_time() - began_at == pytest.approx(3, abs=0.01)
+
+    lives(node, work)

@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 import math
+from collections import Counter
 from collections.abc import Collection, Iterable, Sequence
 from typing import Final
 
@@ -58,11 +59,18 @@ def _note_refusal(sessions: Iterable[LeaseState], error: Exception | None) -> No
 
 @define(eq=False)
 class Renewals:
-    """The leases of a client's sessions, each with the time of its next renewal."""
+    """The leases of a client's sessions, each with the time of its next renewal.
+
+    A review looks at all of them, for those that are lost or due. Opening or closing a session must not cause one, or
+    many sessions would cost their square. So each change only brings the time of the next review forward, if need be.
+    """
 
     clock: Clock
     counters: Counters = field(factory=Counters)
     _due: dict[LeaseState, float] = field(factory=dict)
+    _review_at: float = -math.inf
+    _ttls: Counter[int] = field(factory=Counter)
+    """How many of the leases have each TTL."""
 
     def __bool__(self) -> bool:
         return bool(self._due)
@@ -70,10 +78,15 @@ class Renewals:
     def add(self, session: LeaseState) -> None:
         """Start to renew a lease that was just granted."""
         self._due[session] = session.lease_deadline.renewed_at + session.lease_deadline.ttl_s / RENEWALS
+        self._ttls[session.ttl_s] += 1
+        self._review_by(min(self._due[session], session.lease_deadline.expires_at))
 
     def discard(self, session: LeaseState) -> None:
         """Stop renewing a lease."""
-        self._due.pop(session, None)
+        if self._due.pop(session, None) is not None:
+            self._ttls[session.ttl_s] -= 1
+            if self._ttls[session.ttl_s] <= 0:
+                del self._ttls[session.ttl_s]
 
     def sessions(self) -> list[LeaseState]:
         """Return the sessions whose leases are renewed."""
@@ -83,12 +96,14 @@ class Renewals:
         """Stop renewing all leases, and return their sessions."""
         sessions = list(self._due)
         self._due = {}
+        self._ttls.clear()
         return sessions
 
     def lose_all(self, why: str) -> None:
         """Mark all leases as lost."""
         for session in self._due:
             session.lease_deadline.lose(why)
+        self._review_by(self.clock())
 
     def lost(self) -> list[LeaseState]:
         """Log and return the sessions that are lost. The caller must notify them, and `discard` them."""
@@ -126,6 +141,8 @@ class Renewals:
         for session in sessions:
             if (ttl_s := granted.get(session.lease_deadline.lease)) is not None:
                 session.lease_deadline.acknowledged(sent_at, ttl_s)
+            if session in self._due and session.is_lost:
+                self._review_by(self.clock())
         if left := [session for session in sessions if session.lease_deadline.lease not in granted]:
             self.failed(left)
 
@@ -136,6 +153,7 @@ class Renewals:
         for session in sessions:
             if session in self._due:
                 self._due[session] = min(self._due[session], again)
+                self._review_by(again)
 
     def in_danger(self) -> list[LeaseState]:
         """Return the sessions that have less than half of their TTL left."""
@@ -148,13 +166,26 @@ class Renewals:
 
     def long_stall_s(self) -> float:
         """Return how many seconds a stall must last to be logged, which depends on the shortest TTL."""
-        return min((session.ttl_s for session in self._due), default=math.inf) / STALL_DIVISOR
+        return min(self._ttls, default=math.inf) / STALL_DIVISOR
+
+    def is_review_due(self) -> bool:
+        """Return whether it is time to look for leases that are lost or due."""
+        return self.clock() >= self._review_at
+
+    def note_review(self) -> None:
+        """Schedule the next review for the next renewal or expiry, but at most `POLL_S` from now."""
+        times = (min(due, session.lease_deadline.expires_at) for session, due in self._due.items())
+        self._review_at = min(min(times, default=-math.inf), self.clock() + POLL_S)
+        # Count again, because a renewal can grant another TTL.
+        self._ttls = Counter(session.ttl_s for session in self._due)
 
     def pause_s(self) -> float:
-        """Return how long the renewal task can sleep: until the next renewal or expiry, but at most `POLL_S`."""
-        first = min((min(due, session.lease_deadline.expires_at) for session, due in self._due.items()), default=0.0)
+        """Return how long the renewal task can sleep until the next review."""
         # Sleep for at least a millisecond, so that rounding cannot cause a busy loop.
-        return min(max(first - self.clock(), 0.001), POLL_S)
+        return max(self._review_at - self.clock(), 0.001)
+
+    def _review_by(self, latest: float) -> None:
+        self._review_at = min(self._review_at, latest)
 
 
 class KeepAlive:
@@ -237,10 +268,19 @@ class KeepAlive:
         core = self._driver.core
         if core.active is None:
             _note_refusal(sessions, core.rotation.error("no member accepts this client"))
+        by_lease = {session.lease: session for session in sessions}
         for one in core._open_calls():
             if one.refusal is not None and not one.is_write and one.code == Method.LEASE_KEEP_ALIVE:
-                leases = set(one.arguments[0])
-                _note_refusal([session for session in sessions if session.lease in leases], one.refusal)
+                _note_refusal([by_lease[lease] for lease in one.arguments[0] if lease in by_lease], one.refusal)
+
+    def _review(self) -> None:
+        self._find_refusals()
+        for session in self._renewals.lost():
+            session.end()
+            self._renewals.discard(session)
+        for sessions in self._renewals.pop_due():
+            self._nursery.start_soon(self._renew, sessions, self._clock())
+        self._renewals.note_review()
 
     async def _run(self) -> None:
         try:
@@ -248,12 +288,8 @@ class KeepAlive:
                 try:
                     self._wakeup = self._loop.event()
                     self._note_run()
-                    self._find_refusals()
-                    for session in self._renewals.lost():
-                        session.end()
-                        self._renewals.discard(session)
-                    for sessions in self._renewals.pop_due():
-                        self._nursery.start_soon(self._renew, sessions, self._clock())
+                    if self._renewals.is_review_due():
+                        self._review()
                     self._watch()
                     pause_s = self._renewals.pause_s()
                     self._note_run(pause_s)
