@@ -4,7 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from functools import partial
+from typing import Final
 
+from coord.client.core.watch_state import WatchState
 from coord.client.driver import Driver
 from coord.client.recipes.locks.lease.aio import LeaseHolder
 from coord.client.recipes.locks.lock.acquisition import SessionAcquisition
@@ -12,10 +14,16 @@ from coord.client.recipes.locks.lock.aio import Lock, LockContext
 from coord.client.recipes.locks.lock.ownership import KeyWatchers
 from coord.client.recipes.locks.lock.state import Terms
 from coord.client.recipes.locks.lock.steps import Contender
+from coord.client.recipes.outages import PAUSE_S
 from coord.client.recipes.runner.aio import run
 from coord.client.recipes.workers.partitions.steps import LEFT, MOVED, HeldName, Worker
-from coord.errors import LockLost
+from coord.client.watch import Watch
+from coord.errors import ClientClosed, CoordError, LockLost, ResourceExhausted
 from coord.runtime.loop import Scope
+
+_GATHER_S: Final = 0.05
+"""The pause between seeing a change in the group and acting on it. After a worker joins, all workers write at once, and
+the pause lets one decision cover many of those writes."""
 
 
 class Partition(HeldName):
@@ -33,6 +41,52 @@ class Partition(HeldName):
         """Mark the partition as lost, and cancel the task that works on it."""
         super().end(why)
         self._scope.cancel()
+
+
+class _Follower:
+    """Keeps a worker's copy of its group current.
+
+    Unlike a view, it swallows no error of a read: a worker that cannot see its group must not keep its partitions.
+    """
+
+    def __init__(self, driver: Driver, worker: Worker) -> None:
+        self._driver = driver
+        self._worker = worker
+        self._watch: Watch | None = None
+
+    async def next(self) -> None:
+        """Wait until the group may have changed, and update the copy."""
+        pause_s = _GATHER_S
+        try:
+            if await self._apply_events():
+                return
+        except ResourceExhausted:
+            pause_s = PAUSE_S  # the user has reached the limit on watches, so the worker polls
+        except CoordError:
+            pass
+        # The watch has failed or lost its connection. A read waits out an outage, and raises any permanent error.
+        self.close()
+        await self._driver.loop.sleep(pause_s)
+        await run(self._driver, self._worker.read())
+
+    async def _apply_events(self) -> bool:
+        """Wait for events and apply them to the copy. Return whether the watch is still connected."""
+        copy = self._worker.copy
+        if self._watch is None:
+            state = WatchState(0, *self._worker.interval, copy.revision + 1)
+            self._watch = await Watch(self._driver, state, None).__aenter__()
+        is_in_a_hurry = self._worker.awaits_own_write
+        copy.apply(await self._watch.news())
+        if not is_in_a_hurry:
+            await self._driver.loop.sleep(_GATHER_S)
+            copy.apply(self._watch.take())
+        return self._watch.is_live
+
+    def close(self) -> None:
+        """Close the watch."""
+        if self._watch is not None:
+            self._watch.close(ClientClosed("the watch was closed"))
+            self._watch = None
 
 
 async def work_on_share(
@@ -58,6 +112,7 @@ async def _start_and_stop(driver: Driver, worker: Worker, work: Callable[[Partit
     """
     owned: dict[Contender, Partition] = {}
     errors: list[Exception] = []
+    follower = _Follower(driver, worker)
 
     async def own(partition: Partition) -> None:
         try:
@@ -69,6 +124,7 @@ async def _start_and_stop(driver: Driver, worker: Worker, work: Callable[[Partit
 
     async with driver.loop.nursery() as nursery:
         try:
+            await run(driver, worker.read())
             while True:
                 to_stop, to_start = await run(driver, worker.next_changes())
                 for one in to_stop:
@@ -76,12 +132,15 @@ async def _start_and_stop(driver: Driver, worker: Worker, work: Callable[[Partit
                 for one in to_start:
                     owned[one] = Partition(one, driver.loop.scope())
                     nursery.start_soon(own, owned[one])
+                if not (to_stop or to_start):
+                    await follower.next()
         except Exception as error:
             errors.append(error)
             nursery.cancel_scope.cancel()
         finally:
             for partition in owned.values():
                 partition._ask_to_stop(LEFT)
+            follower.close()
     raise errors[0]
 
 

@@ -1,0 +1,105 @@
+"""How workers follow their group: by a watch, and by reads only when that fails."""
+
+from __future__ import annotations
+
+from collections import Counter
+from functools import partial
+from random import Random
+
+import pytest
+import trio
+
+from coord.client.client import connect
+from coord.codec import encode
+from coord.errors import PermissionDenied
+from coord.protocol.ops import Method
+from tests.client.recipes.machine_node import MachineNode
+from tests.client.trio_fakes import Network, run
+
+NAMES = [str(number) for number in range(120)]
+
+
+class MeteredNode(MachineNode):
+    """Counts the bytes of its answers to reads, and can refuse them."""
+
+    read_bytes = 0
+    is_refusing = False
+
+    def ask(self, method, arguments):
+        if self.is_refusing and method == Method.RANGE and arguments[1:]:
+            raise PermissionDenied("etcdserver: permission denied")
+        answer = super().ask(method, arguments)
+        self.read_bytes += len(encode(answer))
+        return answer
+
+
+class Group:
+    def __init__(self, nursery):
+        self.node = MeteredNode()
+        self.network = Network(nursery, {"n1:1": self.node})
+        self.nursery = nursery
+        self.owners = {}
+        self.errors = []
+
+    async def join(self, number):
+        """Start a worker, and return the size of each share once the group is at rest."""
+        self.nursery.start_soon(self.worker, number)
+        await trio.sleep(5)
+        return sorted(Counter(self.owners.values()).values())
+
+    async def worker(self, number):
+        dial = self.network.dial
+        async with connect("n1:1", random=Random(number), dial=dial, clock=trio.current_time) as client:
+            try:
+                async with client.session(600) as session:
+                    await session.partitions("g", NAMES, partial(self.work, number))
+            except PermissionDenied as error:
+                self.errors.append(error)
+
+    async def work(self, number, partition):
+        assert self.owners.setdefault(partition.name, number) == number
+        try:
+            await trio.sleep_forever()
+        finally:
+            del self.owners[partition.name]
+
+
+@pytest.mark.slow
+def test_a_joining_worker_makes_the_others_read_its_list_and_nothing_else() -> None:
+    async def test(nursery):
+        group = Group(nursery)
+        for number in range(9):
+            await group.join(number)
+        group.node.read_bytes = 0
+        assert await group.join(9) == 10 * [12]
+        lists_bytes, owners_bytes = 9 * 8 * len(NAMES), 50 * len(NAMES)
+        assert group.node.read_bytes < lists_bytes + owners_bytes + 2500
+
+    run(test)
+
+
+def test_the_first_worker_begins_without_a_pause() -> None:
+    async def test(nursery):
+        group = Group(nursery)
+        nursery.start_soon(group.worker, 0)
+        await trio.sleep(0.04)
+        assert len(group.owners) >= 64
+
+    run(test)
+
+
+@pytest.mark.parametrize("is_refused", [False, True])
+def test_after_an_outage_a_worker_reads_again_and_raises_a_refusal(is_refused: bool) -> None:
+    async def test(nursery):
+        group = Group(nursery)
+        assert await group.join(0) == [120]
+        group.node.is_refusing = is_refused
+        group.network.cut("n1:1")
+        await trio.sleep(1)
+        group.network.down.clear()
+        await trio.sleep(5)
+        assert (len(group.errors), len(group.owners)) == ((1, 0) if is_refused else (0, 120))
+        if not is_refused:
+            assert await group.join(1) == [60, 60]
+
+    run(test)
