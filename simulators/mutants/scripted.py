@@ -89,6 +89,12 @@ MUTANTS: Final = (
         ("coord.client.recipes.locks.lock.block_scope", "if not is_in_async_generator():", "if True:"),
     ),
     _mutant(
+        "start on a partition that only the watch has reported",
+        "S20",
+        "tests/client/recipes/workers/partitions/test_worker.py::test_work_starts_only_if_a_read_confirms_what_the_copy_says",
+        ("coord.client.recipes.workers.partitions.steps", " for one in gained if one in own}", " for one in gained}"),
+    ),
+    _mutant(
         "keep sessions across a restore",
         "S38",
         "tests/client/recipes/locks/lease/test_keepalive.py::test_a_restore_ends_sessions_and_cancels_their_locks",
