@@ -11,6 +11,7 @@ import pytest
 import trio
 
 import coord
+from coord.client.recipes.views.cache.state import CacheState
 from coord.errors import SessionLost
 from tests.client.recipes.views.discovery.test_instances import pair as a_pair
 from tests.client.trio_fakes import a_client, a_network, run
@@ -187,7 +188,7 @@ def test_objects_of_a_client_cannot_be_pickled_and_say_what_to_do() -> None:
     with coord.connect_sync(ENDPOINT) as client:
         session, view = client.session(), client.discover("api")
         # An instance can be pickled: a program may pass it to the workers of a pool.
-        view._update({b"api/instance/7": a_pair(7, b'{"address":"a:1","metadata":{"zone":"b"}}')})
+        view._update(CacheState({b"api/instance/7": a_pair(7, b'{"address":"a:1","metadata":{"zone":"b"}}')}))
         assert pickle.loads(pickle.dumps(view.pick())) == view.pick()
         refuse(session, session.lock("a"), session.register("api", "a:1"), session.double_barrier("a", 2), view)
         refuse(client.observe("a"), client.queue("a"), client.barrier("a"))

@@ -382,6 +382,7 @@ def test_the_records_do_not_depend_on_the_changes_that_led_to_them(seed):
 
     for _ in range(300):
         earlier = records.records()
+        assert records.records() is earlier
         earlier_content = deepcopy(content(earlier))
         address = choose(addresses)
         present ^= {address}
@@ -392,6 +393,13 @@ def test_the_records_do_not_depend_on_the_changes_that_led_to_them(seed):
         fresh = records_of(sorted(present), resolved)
         assert (content(records.records()), records.host_names) == (content(fresh.records()), fresh.host_names)
         assert content(earlier) == earlier_content
+
+
+def test_an_alias_without_a_port_has_addresses_but_no_srv_record():
+    own = records_of(["a.service.coord", "b.service.coord:1"], {}).records()
+    ips_of = {"a.service.coord": [bytes([10, 0, 0, 1])], "b.service.coord": []}
+    records = dns_records.with_alias_ips(own, ips_of, 0)
+    assert (len(records.by_type[rdatatype.A]), list(records.additional)) == (1, own.by_type[rdatatype.SRV])
 
 
 def test_records_have_the_order_in_which_every_release_truncates_them():

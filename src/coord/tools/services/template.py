@@ -19,6 +19,7 @@ from jinja2.runtime import Context
 from jinja2.sandbox import SandboxedEnvironment
 from jinja2.visitor import NodeTransformer
 
+from coord.client.recipes.views.cache.state import CacheState
 from coord.client.recipes.views.discovery.state import ServiceView
 from coord.errors import CoordError
 from coord.limits import MIB
@@ -261,7 +262,7 @@ def _keys(read: Read, prefix: str) -> dict[str, str]:
 
 def _service(read: Read, left_out: list[str], name: str) -> list[Upstream]:
     view = ServiceView(str(name), Random(), time.monotonic)
-    view._update({kv.key: kv for kv in read(view._prefix, True)})
+    view._update(CacheState({kv.key: kv for kv in read(view._prefix, True)}))
     found = []
     for one in view:
         if _PLAIN_ADDRESS.fullmatch(one.address):

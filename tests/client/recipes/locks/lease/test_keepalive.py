@@ -257,11 +257,11 @@ def test_each_lease_is_renewed_after_a_third_of_its_ttl_whenever_it_was_opened()
         async with client.session(ttl=600):
             await trio.sleep(0.1)
             async with client.session(ttl=2) as short:
+                assert client._keepalive._renewals.long_stall_s() == 2 / 5
                 await trio.sleep(2 / 3 - 0.01)
                 assert node.renewals == []
                 await trio.sleep(0.02)
                 assert node.renewals == [[short.lease]]
-                assert client._keepalive._renewals.long_stall_s() == 2 / 5
             assert client._keepalive._renewals.long_stall_s() == 600 / 5
 
     lives(node, work)

@@ -103,3 +103,26 @@ def test_after_an_outage_a_worker_reads_again_and_raises_a_refusal(is_refused: b
             assert await group.join(1) == [60, 60]
 
     run(test)
+
+
+def test_a_worker_has_one_watch_on_its_group_and_none_after_it_has_left() -> None:
+    async def test(nursery):
+        group = Group(nursery)
+
+        def watches():
+            return [one[0] for session in group.node.sessions for one in session.watches.values() if one[1]]
+
+        dial = group.network.dial
+        async with (
+            connect("n1:1", random=Random(1), dial=dial, clock=trio.current_time) as client,
+            client.session(600) as session,
+        ):
+            async with trio.open_nursery() as working:
+                working.start_soon(session.partitions, "g", ["a"], partial(group.work, 0))
+                await trio.sleep(1)
+                assert watches() == [b"g/partitions/owner/"]
+                working.cancel_scope.cancel()
+            await trio.sleep(1)
+            assert watches() == []
+
+    run(test)
