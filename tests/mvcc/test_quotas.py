@@ -2,6 +2,10 @@
 
 from __future__ import annotations
 
+import random
+from bisect import bisect
+from itertools import product
+
 import pytest
 
 from coord.codec import decode
@@ -303,3 +307,33 @@ def test_the_counters_of_metrics_outlast_the_installation_of_a_snapshot():
     assert rig.put(b"t").ok
     assert is_refused(rig.put(b"s/b"))
     assert (machine.applied_by_op[PUT], machine.quotas.refusals) == (before[PUT] + 1, 2)
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_each_key_has_the_quotas_of_its_prefixes_in_any_order_of_changes(seed):
+    randomness = random.Random(seed)
+    keys = [bytes(key) for size in (1, 2, 3) for key in product(b"\0ab\xff", repeat=size)]
+    rig = with_quota(keys_max=9, prefix=b"a")
+    for step in range(60):
+        prefix = randomness.choice(keys[: randomness.choice((4, 20, len(keys)))])
+        rig.write(SET, prefix, 0, 0 if prefix in rig.machine.quotas.by_prefix else 9)
+        if step == 30:
+            rig.reload()
+        table = rig.machine.quotas
+        # The order decides which quota a refusal names, so it must be the same on all members (S15).
+        found = [[quota.prefix for quota in table._above[bisect(table._bounds, key)]] for key in keys]
+        assert found == [sorted(filter(key.startswith, table.by_prefix)) for key in keys]
+    table.remove(list(table.by_prefix))
+    assert (table._bounds, table._above) == ([], [()])
+
+
+def test_a_change_of_quotas_touches_only_its_own_part_of_the_table():
+    rig = with_quota(keys_max=9)
+    for number in range(100):
+        rig.write(SET, b"s/%d/" % number, 0, 9)
+    table = rig.machine.quotas
+    for keys_max in (9, 0):
+        before = list(table._above)
+        assert rig.write(SET, b"s/50x/", 0, keys_max).ok
+        assert rig.put(b"s/50x/key").ok
+        assert len({*map(id, table._above)} - {*map(id, before)}) <= 1

@@ -15,7 +15,7 @@ from bisect import bisect
 from collections.abc import Iterable, Sequence
 from itertools import repeat
 from operator import add
-from typing import Any, Final
+from typing import Any
 
 from attrs import define, field
 
@@ -42,7 +42,6 @@ from coord.protocol.intervals import prefix_interval
 COUNT_KEYS = 4_096
 """How many existing keys a new quota counts per log entry, which takes about 4 ms. All members must agree on this, so
 changing it needs a new cluster version. Simulators lower it."""
-_ABOVE_PREFIXES: Final = b"\xff" * 256
 
 
 @define
@@ -146,9 +145,8 @@ class Quotas:
         """Load all quotas from the backend."""
         for prefix, row in self.backend.rows(Table.QUOTAS):
             size, keys, cursor = decode_trusted(row)
-            self.by_prefix[prefix] = Quota(prefix, Measure(*size), Measure(*keys), cursor)
+            self._add(Quota(prefix, Measure(*size), Measure(*keys), cursor))
         self.counting = {prefix for prefix, quota in self.by_prefix.items() if quota.cursor is not None}
-        self._sort()
 
     def flush(self) -> None:
         """Write the quotas whose limits or usage have changed since the last call to the backend."""
@@ -171,8 +169,8 @@ class Quotas:
         if quota is None:
             if len(self.by_prefix) >= QUOTAS_MAX:
                 raise ResourceExhausted(f"coord: there can be {QUOTAS_MAX} quotas: remove some first")
-            quota = self.by_prefix[prefix] = Quota(prefix)
-            self._sort()
+            quota = Quota(prefix)
+            self._add(quota)
             self._count_step(quota)
         quota.size = Measure(bytes_max, quota.size.used)
         quota.keys = Measure(keys_max, quota.keys.used)
@@ -181,11 +179,10 @@ class Quotas:
     def remove(self, prefixes: Iterable[bytes]) -> None:
         """Remove quotas that exist."""
         for prefix in prefixes:
-            del self.by_prefix[prefix]
+            self._drop(self.by_prefix[prefix])
             self._dirty.pop(prefix, None)
             self.counting.discard(prefix)
             self.backend.put_row(Table.QUOTAS, prefix, None)
-        self._sort()
 
     def count_step(self) -> None:
         """Count the next batch of existing keys for the first quota whose initial count is incomplete."""
@@ -202,26 +199,42 @@ class Quotas:
         self._dirty[quota.prefix] = quota
         self.budget.work += len(keys) >> 2
 
-    def _sort(self) -> None:
-        """Rebuild the lookup table, which divides the key space into intervals that have the same quotas."""
-        bounds: list[bytes] = []
-        above: list[tuple[Quota, ...]] = [()]
-        for prefix in (*sorted(self.by_prefix), _ABOVE_PREFIXES):
-            outer = above[-1]
-            while outer and not prefix.startswith(outer[-1].prefix):
-                end = prefix_interval(outer[-1].prefix)[1]
-                outer = outer[:-1]
-                # `end` is the end of the key range of an earlier quota's prefix. It is None only if that prefix is all
-                # 0xff bytes, but then `prefix`, which sorts after it, would start with it, and this loop would not run.
-                assert end is not None
-                bounds.append(end)
-                above.append(outer)
-            if prefix in self.by_prefix:
-                bounds.append(prefix)
-                above.append((*outer, self.by_prefix[prefix]))
-        self._bounds = bounds
-        self._above = above
-        self.budget.work += len(bounds) >> 2
+    # A quota changes only its own part of the lookup table. Rebuilding the table would make setting many quotas take
+    # quadratic time.
+
+    def _add(self, quota: Quota) -> None:
+        self.by_prefix[quota.prefix] = quota
+        places = self._places(quota.prefix)
+        # The quotas of the enclosing prefixes come first, and are the same in all of these intervals.
+        depth = sum(quota.prefix.startswith(other.prefix) for other in self._above[places.start])
+        for place in places:
+            above = self._above[place]
+            self._above[place] = (*above[:depth], quota, *above[depth:])
+
+    def _drop(self, quota: Quota) -> None:
+        del self.by_prefix[quota.prefix]
+        places = self._places(quota.prefix)
+        for place in places:
+            self._above[place] = tuple(other for other in self._above[place] if other is not quota)
+        for place in (places.stop, places.start):
+            if place < len(self._above) and self._above[place] == self._above[place - 1]:
+                del self._bounds[place - 1], self._above[place]
+
+    def _places(self, prefix: bytes) -> range:
+        """Return the places in the lookup table of the keys under `prefix`, after splitting it at both their ends."""
+        start, end = prefix_interval(prefix)
+        places = range(self._split(start), len(self._above) if end is None else self._split(end))
+        self.budget.work += len(places) >> 2
+        return places
+
+    def _split(self, key: bytes) -> int:
+        """Make an interval of the lookup table begin at `key`, and return its place."""
+        place = bisect(self._bounds, key)
+        if place and self._bounds[place - 1] == key:
+            return place
+        self._bounds.insert(place, key)
+        self._above.insert(place, self._above[place])
+        return place + 1
 
     def charge(self, writer: Writer, write: list[Any] | None, version: int) -> Steps[None]:
         """Charge the writer's uncommitted changes to their quotas. On `QuotaExceeded`, nothing is charged.
