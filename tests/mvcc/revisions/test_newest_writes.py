@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+from collections import Counter
 
 import pytest
 from attrs import evolve
@@ -12,6 +13,7 @@ from coord.client.steps import Reply
 from coord.codec import decode
 from coord.errors import InvalidArgument, OutOfRange
 from coord.mvcc import slicing
+from coord.mvcc.index.key_index import KeyIndex
 from coord.mvcc.records import decode_record
 from coord.mvcc.revisions import newest_writes as search
 from coord.protocol.entries import WritesHeader, encode_version, encode_writes
@@ -34,15 +36,18 @@ def all_pages(rig, query):
     pages = [read(rig, query)]
     while pages[-1].older:
         pages.append(read(rig, evolve(query, until=pages[-1].older)))
-    assert all(0 < len(page.writes) <= query.limit for page in pages[:-1])
+    assert all(len(page.writes) <= query.limit for page in pages)
+    assert all(page.writes for page in pages[:-1]) or search._TRIAL_SHARE >= 1 / 2
     return [write for page in pages for write in page.writes]
 
 
-@pytest.mark.parametrize("seed", range(12))
+@pytest.mark.parametrize("seed", range(36))
 def test_the_pages_have_every_write_to_the_interval_and_no_other(seed, monkeypatch):
     randomness = random.Random(seed)
     monkeypatch.setattr(slicing, "SLICE_WORK", randomness.choice((2, 5, 1000)))
-    monkeypatch.setattr(search, "WRITES_PAGE_SLICES", randomness.choice((1, 16)))
+    monkeypatch.setattr(search, "WRITES_PAGE_KEYS", (2, 7, 1000)[seed % 3])
+    monkeypatch.setattr(search, "_TRIAL_SHARE", randomness.choice((0, 1)))
+    monkeypatch.setattr(search, "PAST_PAGE_ITEMS", randomness.choice((7, 1000)))
     monkeypatch.setattr(search, "PAST_PAGE_BYTES", randomness.choice((200, 1 << 20)))
     rig = Rig()
     keys = [b"%c/%d" % (folder, number) for folder in b"abc" for number in range(8)]
@@ -106,15 +111,101 @@ def test_a_compaction_leaves_the_writes_of_the_values_that_it_keeps(monkeypatch)
 
 def test_a_search_works_in_slices_and_a_page_ends_after_some(monkeypatch):
     monkeypatch.setattr(slicing, "SLICE_WORK", 10)
+    monkeypatch.setattr(search, "WRITES_PAGE_KEYS", 100)
     rig = Rig()
     rig.entry(*([0, PUT, None, [b"k%04d" % number, b""]] for number in range(1000)))
     rig.write(DELETE, b"k", b"l")
-    assert search.WRITES_PAGE_SLICES <= len(list(search.newest_writes(rig.machine, b"k", b"l", 0, 0, 1))) < 40
-    assert decode(run(search.newest_writes(rig.machine, b"k", b"l", 0, 0, 1)))[3]
+    assert 55 <= len(list(search.newest_writes(rig.machine, b"k", b"l", 0, 0, 1))) < 60
+    assert decode(run(search.newest_writes(rig.machine, b"k", b"l", 0, 0, 1)))[3] == b"k0099\0"
     # Keys that have not changed since `after` are work too.
-    assert len(list(search.newest_writes(rig.machine, b"k", b"l", rig.machine.revision))) >= search.WRITES_PAGE_SLICES
+    assert len(list(search.newest_writes(rig.machine, b"k", b"k0100", rig.machine.revision))) == 2
     (write,) = read(rig, Query(b"k", b"l", limit=1, keys_max=3)).writes
     assert (write.deletes, len(write.keys)) == (1000, 3)
+
+
+@pytest.fixture
+def work(monkeypatch):
+    """Counts the keys that are scanned, those whose positions are read, and the records that are read backwards."""
+    counts = Counter()
+
+    def counting(owner, name, size):
+        original = getattr(owner, name)
+
+        def counted(*arguments):
+            counts[name] += size(result := original(*arguments))
+            return result
+
+        monkeypatch.setattr(owner, name, counted)
+
+    counting(KeyIndex, "stored_keys", len)
+    counting(KeyIndex, "positions_kept", lambda _: 1)
+    counting(search, "decode_trusted", lambda _: 1)
+    monkeypatch.setattr(search, "PAST_PAGE_ITEMS", 10)
+    monkeypatch.setattr(slicing, "SLICE_WORK", 20)
+    return counts
+
+
+def put_all(rig, numbers, others=0):
+    """Put `k/NUMBER` for each number, each followed by `others` puts to another prefix."""
+    keys = [key for number in numbers for key in (b"k/%04d" % number, *[b"other"] * others)]
+    rig.entry(*([0, PUT, None, [key, b""]] for key in keys))
+
+
+@pytest.mark.parametrize("others", [0, 19])
+@pytest.mark.parametrize("numbers", [range(300), [7 * one % 100 for one in range(300)]], ids=["once", "thrice"])
+def test_a_long_listing_scans_its_keys_once(numbers, others, work):
+    rig = Rig()
+    put_all(rig, numbers, others)
+    assert len(all_pages(rig, Query(b"k/", b"k0"))) == 300
+    assert (work["stored_keys"], work["decode_trusted"]) == (len(set(numbers)), 0)
+    assert work["positions_kept"] <= 3 * 300
+    assert not rig.machine.index.listings
+
+
+def test_a_listing_goes_on_after_writes_and_a_compaction(work):
+    rig = Rig()
+    put_all(rig, [*range(30), *range(0, 30, 2)])
+    rig.write(DELETE, b"k/0001")
+    rest = Query(b"k/", b"k0", until=read(rig, Query(b"k/", b"k0")).older)
+    put_all(rig, range(20, 40))
+    rig.write(COMPACT, 50)
+    rig.compact_physically()
+    continued = all_pages(rig, rest)
+    assert work["stored_keys"] == 30
+    assert continued == all_pages(rig, rest) != []
+
+
+def test_a_node_keeps_the_keys_of_few_listings_and_only_after_full_pages(work):
+    rig = Rig()
+    put_all(rig, range(30))
+    read(rig, Query(b"k/", b"k0", limit=9))
+    assert not rig.machine.index.listings
+    for after in range(4):
+        read(rig, Query(b"k/", b"k0", after))
+    assert [after for _, _, after, _ in rig.machine.index.listings] == [2, 3]
+
+
+@pytest.mark.parametrize("others", [0, 4, 19])
+def test_a_range_too_wide_to_keep_is_read_backwards(others, work, monkeypatch):
+    monkeypatch.setattr(search, "WRITES_PAGE_KEYS", 320)
+    monkeypatch.setattr(search, "_TRIAL_SHARE", 1 / 8)
+    rig = Rig()
+    put_all(rig, range(400), others)
+    rig.put(b"k/last")
+    assert len(all_pages(rig, Query(b"k/", b"k0"))) == 401
+    assert work["stored_keys"] <= 401
+    assert work["decode_trusted"] <= 2 * rig.machine.revision
+    assert not rig.machine.index.listings
+
+
+def test_a_wide_and_quiet_range_in_a_busy_store_is_scanned(work, monkeypatch):
+    monkeypatch.setattr(search, "WRITES_PAGE_KEYS", 320)
+    rig = Rig()
+    put_all(rig, range(400))
+    since = rig.machine.revision
+    put_all(rig, [0], others=2000)
+    assert len(all_pages(rig, Query(b"k/", b"k0", since))) == 1
+    assert work["decode_trusted"] < 20
 
 
 def test_a_node_bounds_its_page_by_the_limit_and_by_the_size_of_keys(monkeypatch):

@@ -131,7 +131,17 @@ class KeyStates:
 class KeyIndex:
     """The positions of all records that are not compacted away, by key."""
 
-    __slots__ = ("_cache", "_dead", "_history", "_keys_changed_at", "_states", "keys", "past_counts", "restores")
+    __slots__ = (
+        "_cache",
+        "_dead",
+        "_history",
+        "_keys_changed_at",
+        "_states",
+        "keys",
+        "listings",
+        "past_counts",
+        "restores",
+    )
 
     def __init__(self) -> None:
         self._states: list[dict[bytes, bytes]] = [{} for _ in range(SHARDS)]
@@ -154,6 +164,9 @@ class KeyIndex:
         self.past_counts: dict[tuple[int, bytes | None], tuple[bytes, int]] = {}
         """A cache for `reads/counts.py`. It maps `(revision, end)` to `(start, count)`, the number of keys in `[start,
         end)` at that revision."""
+        self.listings: dict[tuple[bytes, bytes | None, int, int], list[tuple[int, bytes]]] = {}
+        """A cache for `revisions/newest_writes.py`. It maps `(start, end, after, until)` of a listing's next page to
+        the keys that are left to read."""
 
     def __len__(self) -> int:
         return sum(map(len, self._states))
@@ -380,6 +393,26 @@ class KeyIndex:
     def stored_keys(self, start: bytes, end: bytes | None, count: int) -> list[bytes]:
         """Return up to `count` keys of `[start, end)` in order, with the deleted ones that still have records."""
         return self.slice(start, end, count, -1)
+
+    def count_stored(self, start: bytes, end: bytes | None) -> int:
+        """Return how many keys `[start, end)` has, with the deleted ones that still have records."""
+        return self.keys.count(start, end) + self._dead.count(start, end)
+
+    def written_around(self, keys: Iterable[bytes], after: int, until: int) -> list[tuple[int, bytes]]:
+        """Return `(mod revision, key)` for those of `keys` that have a record above `after`, and one up to `until`.
+
+        All keys must be in the index.
+        """
+        states = self._states
+        history = self._history
+        unpack = POSITION.unpack_from
+        later = POSITION.pack(until + 1, 0)
+        return [
+            (mod, key)
+            for key in keys
+            if ((packed := states[shard := hash(key) & _MASK][key]) < later or key in history[shard])
+            and (mod := unpack(packed, -_STATE_BYTES)[0]) > after
+        ]
 
     def positions_kept(self, key: bytes, compacted: int, revision: int) -> bytes:
         """Return a key's packed positions up to `revision`, oldest first, without those compacted by `compacted`."""
