@@ -263,6 +263,28 @@ def test_a_frame_is_cut_where_it_would_be_too_large() -> None:
     run(test)
 
 
+def test_a_read_with_too_many_fields_fails_alone_and_keeps_the_connection(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("coord.codec.CBOR_ITEMS_MAX", 16_384)
+    monkeypatch.setattr("coord.protocol.client_protocol.CBOR_ITEMS_MAX", 16_384)
+
+    async def test(nursery: trio.Nursery) -> None:
+        async with a_client(a_network(nursery, ONE)) as client:
+
+            async def read_too_much() -> None:
+                with pytest.raises(InvalidArgument, match="request is too large: it has more than 16,384 fields"):
+                    await client.txn(then=[coord.op.get("k")] * 5_000)
+
+            await client.put("k", b"v")
+            await read_too_much()
+            async with trio.open_nursery() as callers:
+                for _ in range(2):
+                    callers.start_soon(client.get, "k")
+                    callers.start_soon(read_too_much)
+            assert (client.counters.connections_lost, client.counters.retries) == (0, 0)
+
+    run(test)
+
+
 def test_a_call_that_cannot_be_sent_fails_alone() -> None:
     async def test(nursery: trio.Nursery) -> None:
         network = a_network(nursery, ONE)

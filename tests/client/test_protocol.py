@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from decimal import Decimal
 from typing import Any
 
 import pytest
@@ -13,9 +14,11 @@ from coord.client.requests import range_arguments
 from coord.client.responses import event, key_values
 from coord.client.txn import Compare, txn_arguments
 from coord.codec import decode, encode
-from coord.errors import InvalidArgument, ProtocolViolation
+from coord.errors import InvalidArgument, Kind, ProtocolViolation
+from coord.limits import CBOR_DEPTH_MAX, CBOR_ITEMS_MAX
 from coord.protocol import client_protocol as protocol
 from coord.protocol.ops import ServerMessage
+from coord.protocol.server_protocol import Refused, Requests, decode_message
 from coord.protocol.write_batches import encode_body
 from coord.types import CompareResult, CompareTarget, Event, EventType, KeyValue, LeaseId, Revision
 
@@ -40,6 +43,55 @@ def test_a_frame_that_no_node_would_take_is_not_made() -> None:
         protocol.writes_frame([(1, 1)], [(0, 1, None, (b"k", bytes(2_200_000)))])
     with pytest.raises(InvalidArgument, match="too large"):
         protocol.requests_frame([(1, 20, 1, (bytes(2_200_000),))])
+
+
+def nested(levels: int) -> list[Any]:
+    return [nested(levels - 1)] if levels else []
+
+
+@pytest.mark.parametrize(
+    ("largest", "beyond"),
+    [
+        ([[0] * (CBOR_ITEMS_MAX - 9)], [[0] * (CBOR_ITEMS_MAX - 8)]),
+        ([0] * (CBOR_ITEMS_MAX - 8), [0] * (CBOR_ITEMS_MAX - 7)),
+        (nested(CBOR_DEPTH_MAX - 3), nested(CBOR_DEPTH_MAX - 2)),
+        ([b"k", 2**64 - 1], [b"k", 2**64]),
+        ([-(2**64)], [-(2**64) - 1]),
+        (["", b"\xc2\x49"], ["", 2**800]),
+        ([1.5], [Decimal(1)]),
+    ],
+    ids=["items", "plain items", "nesting", "positive", "negative", "huge", "tag"],
+)
+def test_the_client_refuses_exactly_the_requests_that_a_node_cannot_read(largest: Any, beyond: Any) -> None:
+    assert type(decode_message(protocol.requests_frame([(1, 20, 1, largest)]))) is Requests
+    assert type(decode_message(encode([1, [[1, 20, 1, beyond]]]))) is Refused
+    for others in ([], [(2, 20, 1, [b"k", b"l"])]):
+        with pytest.raises(InvalidArgument) as refused:
+            protocol.requests_frame([(1, 20, 1, beyond), *others])
+        assert (refused.value.kind is Kind.REQUEST_TOO_LARGE) == (len(encode(beyond)) > 1000)
+
+
+def test_a_map_is_refused_in_a_frame_whose_items_a_node_counts() -> None:
+    with pytest.raises(InvalidArgument, match="wrong type"):
+        protocol.requests_frame([(1, 20, 1, [{}]), (2, 20, 1, [bytes(20_000)])])
+
+
+def test_a_plain_request_is_not_decoded_to_check_it(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.delattr(protocol, "decode")
+    protocol.requests_frame([(1, 20, 1, [b"k"]), (2, 20, 1, range_arguments("k", {"prefix": True, "limit": 9}, 0))])
+
+
+def test_no_frame_has_more_requests_than_a_node_takes(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(protocol, "FRAME_REQUESTS_MAX", 2)
+    requests = [(number, 20, 1, [number]) for number in range(5)]
+    frames = [decode(frame)[1] for frame in protocol.requests_frames(requests)]
+    assert [[request[0] for request in frame] for frame in frames] == [[0, 1], [2, 3], [4]]
+    with pytest.raises(InvalidArgument, match="too large"):
+        protocol.requests_frame(requests[:3])
+    write = (0, 1, None, (b"k", b"v"))
+    protocol.writes_frame([(1, 1)] * 2, [write] * 2)
+    with pytest.raises(InvalidArgument, match="too large"):
+        protocol.writes_frame([(1, 1)] * 3, [write] * 3)
 
 
 UINT = st.integers(0, 2**64 - 1)
