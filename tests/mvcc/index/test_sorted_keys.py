@@ -54,6 +54,7 @@ def test_count_matches_the_keys_in_the_interval(names: set[bytes], intervals: li
         keys.add(name, 1)
     for start, end in intervals:
         assert keys.count(start, end) == sum(start <= name and (end is None or name < end) for name in names)
+    assert list(keys.count_each(intervals)) == [keys.count(*one) for one in intervals]
 
 
 @pytest.mark.slow

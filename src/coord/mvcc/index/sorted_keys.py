@@ -15,8 +15,9 @@ from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from functools import cache
 from heapq import heapify, heappop, heappush
-from itertools import islice
+from itertools import accumulate, islice
 from typing import Any, Final, NamedTuple
 
 from coord.mvcc.slicing import Steps
@@ -148,6 +149,18 @@ class SortedKeys:
         if last - first < GROUP_BLOCKS:
             return sum(map(len, self._blocks[first:last])) - below[1] + above
         return sum([group.size for group in self._groups(first, last)]) - below[1] + above
+
+    def count_each(self, intervals: Iterable[tuple[bytes, bytes | None]]) -> Iterator[int]:
+        """Yield `count` for each interval. This is much faster for thousands, since it reads no block twice."""
+        before = [0, *accumulate(map(len, self._blocks))]
+        in_order = cache(lambda number: sorted(self._blocks[number]))
+
+        def rank(key: bytes) -> int:
+            number = bisect_right(self._firsts, key) - 1
+            return before[number] + bisect_left(in_order(number), key)
+
+        for start, end in intervals:
+            yield max(0, (before[-1] if end is None else rank(end)) - rank(start))
 
     def count_blocks(self, start: bytes, end: bytes | None) -> int:
         """Return about how many blocks `[start, end)` has. This is much cheaper than `count`."""

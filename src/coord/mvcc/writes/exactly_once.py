@@ -247,6 +247,10 @@ class ClientTable:
     def __iter__(self) -> Any:
         return iter(self._records)
 
+    def has_answer(self, client: int, number: int) -> bool:
+        """Return True if the answer to a client's write with this sequence number is recorded."""
+        return client in self._records and number in self._records[client].answers
+
     def register(self, client: int, owner: str = "") -> None:
         """Register a new client for retry detection. If the table is full, evict the least recently used client."""
         self._records[client] = ClientRecord((client, 0), owner=owner)

@@ -239,7 +239,10 @@ class Transaction:
         budget.work += _RANGE_WORK
         target, _, first, _, range_end = compare[:5]
         start, end = interval(first, range_end)
-        while keys := self._writer.index.slice(start, end, COMPARE_SLICE_KEYS, self._revision):
+        # S39: take a single key first. It decides `create_revision == 0`, which therefore has no limit on its range.
+        count = 1
+        while keys := self._writer.index.slice(start, end, count, self._revision):
+            count = COMPARE_SLICE_KEYS
             for key in keys:
                 fields = self._fields(key, target)
                 if fields is not None:

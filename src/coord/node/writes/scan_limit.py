@@ -1,0 +1,57 @@
+"""Limits how many keys the compares and ranges of one transaction in the log may scan (S39).
+
+A transaction of 2 kB can compare every key of the store a hundred times, and all other writes wait for it on every
+member. Apply cannot refuse it, because members on older releases would accept it and diverge (S15). So the proposing
+member counts the keys in its index, without reading them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any, Final
+
+from coord.errors import ApiError, InvalidArgument, Kind
+from coord.limits import TXN_SCANNED_KEYS_SPARE, TXN_STORE_SCANS_MAX
+from coord.mvcc.index.sorted_keys import BLOCK_KEYS_MAX, SortedKeys
+from coord.mvcc.reads.ranges import is_in_key_order
+from coord.protocol.intervals import Interval, each_operation, interval
+from coord.protocol.ops import Op
+from coord.protocol.ranges import RangeRequest
+from coord.types import CompareResult, CompareTarget
+
+_TXN: Final = int(Op.TXN)
+_RANGE: Final = int(Op.RANGE)
+_IS_ABSENT: Final = int(CompareTarget.CREATE), int(CompareResult.EQUAL), 0
+
+
+def check_scans(txn: list[Any], keys: SortedKeys) -> ApiError | None:
+    """Return the error for a valid transaction that would scan too many of the store's `keys`, or else None."""
+    scanned = list(_scanned(txn))
+    # Most transactions have few ranges or narrow ones, and need no exact count.
+    if len(scanned) <= TXN_STORE_SCANS_MAX:
+        return None
+    if sum(1 + max(0, keys.count_blocks(*one)) for one in scanned) * BLOCK_KEYS_MAX <= TXN_SCANNED_KEYS_SPARE:
+        return None
+    covered = sum(keys.count_each(scanned))
+    allowed = TXN_STORE_SCANS_MAX * len(keys) + TXN_SCANNED_KEYS_SPARE
+    if covered <= allowed:
+        return None
+    return InvalidArgument(
+        f"coord: {Kind.TXN_SCANS_TOO_MUCH}: its range compares and its filtered or sorted ranges cover {covered:,} "
+        f"keys together, but at most {allowed:,} are allowed, because all other writes would wait: use fewer or "
+        "narrower ranges, or read them outside the transaction"
+    )
+
+
+def _scanned(txn: list[Any]) -> Iterator[Interval]:
+    """Yield the intervals that a transaction may scan, in both branches and at any depth."""
+    for op, arguments in each_operation([[_TXN, txn]]):
+        if op == _TXN:
+            for compare in arguments[0]:
+                # The first key of a range decides `create_revision == 0`.
+                if len(compare) > 4 and compare[4] and (compare[0], compare[1], compare[3]) != _IS_ABSENT:
+                    yield interval(compare[2], compare[4])
+        elif op == _RANGE and len(arguments) > 1 and arguments[1]:
+            request = RangeRequest(*arguments)
+            if not request.count_only and (request.has_filter or not is_in_key_order(request)):
+                yield request.interval
