@@ -337,3 +337,13 @@ def test_a_change_of_quotas_touches_only_its_own_part_of_the_table():
         assert rig.write(SET, b"s/50x/", 0, keys_max).ok
         assert rig.put(b"s/50x/key").ok
         assert len({*map(id, table._above)} - {*map(id, before)}) <= 1
+
+
+def test_a_quota_around_many_others_counts_as_work():
+    rig = with_quota(keys_max=9)
+    table = rig.machine.quotas
+    for number in range(20):
+        table.change(b"t/%d/" % number, 0, 9)
+    table.budget.work = 0
+    table.change(b"t/", 0, 9)
+    assert table.budget.work == 10, "S39"

@@ -162,6 +162,13 @@ def test_a_long_listing_scans_its_keys_once(numbers, others, work):
     assert not rig.machine.index.listings
 
 
+def test_only_the_keys_with_writes_between_the_two_revisions_are_candidates():
+    rig = Rig()
+    put_all(rig, [0, 1, 2, 3, 1])
+    keys = rig.keys()
+    assert rig.machine.index.written_around(keys, 2, 4) == [(6, keys[1]), (4, keys[2])]
+
+
 def test_a_listing_goes_on_after_writes_and_a_compaction(work):
     rig = Rig()
     put_all(rig, [*range(30), *range(0, 30, 2)])

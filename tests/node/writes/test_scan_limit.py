@@ -42,6 +42,10 @@ def test_the_limit_is_twice_the_keys_of_the_store_plus_100_000() -> None:
     assert "cover 102,001 keys together, but at most 102,000 are allowed" in error.text
 
 
+def test_empty_ranges_make_up_for_no_others() -> None:
+    assert is_refused([*[ALL] * 103, *[version("l", range_end="k") > 0] * 200])
+
+
 def test_many_ranges_within_one_block_of_the_index_add_up() -> None:
     assert is_refused([version("k/0001", range_end="k/0101") > 0] * 1021)
 
@@ -122,6 +126,8 @@ def test_each_protocol_gets_the_refusal_without_a_log_entry(monkeypatch: pytest.
         index = node.machine.applied_index
         with pytest.raises(InvalidArgument, match="use fewer or narrower ranges"):
             await client.write(Op.TXN, TOO_MUCH)
+        with pytest.raises(InvalidArgument, match="must be an array"):
+            await client.write(Op.TXN, [])
         assert (await client.request(Method.TXN, txn_arguments([ALL] * 3, [], [])))[0] is True
 
         grpc = GrpcClient(node)
