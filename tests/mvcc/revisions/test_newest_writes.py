@@ -233,3 +233,11 @@ def test_an_empty_key_and_a_future_revision_are_refused():
         read(Rig(), Query(b""))
     with pytest.raises(OutOfRange):
         read(Rig(), Query(b"k", until=2))
+
+
+def test_a_page_below_the_compacted_revision_counts_no_compacted_put():
+    rig = Rig()
+    rig.txn([], [[PUT, [key, b""]] for key in (b"again", b"kept")])
+    rig.put(b"again")
+    rig.write(COMPACT, 3)
+    assert [write.puts for write in read(rig, Query(b"a", b"z", until=2)).writes] == [1]

@@ -422,7 +422,7 @@ class KeyIndex:
             packed = bytes(self._history[shard][key]) + packed
         held = max(len(packed) - _REST_BYTES, 0) // _POSITION_BYTES
         end = _count_at(packed, held, revision)
-        return packed[_count_unreachable(packed, end, compacted) * _POSITION_BYTES : end * _POSITION_BYTES]
+        return packed[_count_unreachable(packed, held, compacted) * _POSITION_BYTES : end * _POSITION_BYTES]
 
     def count_part(self, start: bytes, end: bytes | None, revision: int, keys_max: int) -> tuple[int, bytes | None]:
         """Return `(count, stop)`, where `count` is the number of keys in `[start, stop)` at `revision`.
