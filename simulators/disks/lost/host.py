@@ -16,7 +16,8 @@ from coord.mvcc.machine import StateMachine
 from coord.node.identity.hello_check import LocalView, check_hello
 from coord.node.membership.membership import configuration_of, is_member
 from coord.node.startup.auto_rejoin import answer_as_empty
-from coord.node.startup.bootstrap import Flags, hello_of
+from coord.node.startup.bootstrap import hello_of
+from coord.node.startup.flags import Flags
 from coord.protocol.entries import Member, Membership
 from coord.protocol.peer.hello import Hello, Refusal, Welcome
 from coord.protocol.peer.rollback_evidence import RollbackEvidence

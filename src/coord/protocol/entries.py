@@ -178,6 +178,14 @@ def initial_member_id(token: str, name: str, peer_urls: Sequence[str]) -> int:
     return int.from_bytes(digest.digest()[:8], "big") or 1
 
 
+def initial_members(token: str, initial_cluster: Sequence[tuple[str, Sequence[str]]]) -> tuple[Member, ...]:
+    """Return the members that the flags name. None of them has joined, and their order does not matter."""
+    members = [
+        Member(initial_member_id(token, name, urls), name, tuple(sorted(urls)), ()) for name, urls in initial_cluster
+    ]
+    return tuple(sorted(members, key=lambda member: member.id))
+
+
 def encode_entry(kind: EntryKind, header: Any, body: bytes) -> bytes:
     """Encode a log entry whose `body` is already encoded."""
     return b"".join((_PREFIX[kind], encode(header), bytes_head(len(body)), body))

@@ -14,9 +14,17 @@ from coord.limits import LEARNERS_MAX, MEMBER_CHANGES_PENDING_MAX
 from coord.mvcc.machine import StateMachine
 from coord.node.election import Duties, Election
 from coord.node.membership.conf_change import NotLeader
-from coord.node.membership.membership import MembershipManager, configuration_of, initial_members, is_member
+from coord.node.membership.membership import MembershipManager, configuration_of, is_member
 from coord.observe.events import check_event
-from coord.protocol.entries import Member, Membership, encode_cluster, encode_entry, encode_members, initial_member_id
+from coord.protocol.entries import (
+    Member,
+    Membership,
+    encode_cluster,
+    encode_entry,
+    encode_members,
+    initial_member_id,
+    initial_members,
+)
 from coord.protocol.ops import EntryKind, Method
 from coord.raft.types import Configuration
 from coord.remedies import Remedy, split_advice

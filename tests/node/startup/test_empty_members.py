@@ -9,7 +9,8 @@ from attrs import evolve
 
 from coord.node.membership.conf_change import View, replace
 from coord.node.startup.auto_rejoin import answer_as_empty, is_empty, is_published
-from coord.node.startup.bootstrap import Flags, hello_of
+from coord.node.startup.bootstrap import hello_of
+from coord.node.startup.flags import Flags
 from coord.protocol.entries import Member, Membership
 from coord.protocol.peer.hello import Refusal, Welcome
 from coord.protocol.peer.rollback_evidence import RollbackEvidence

@@ -16,11 +16,11 @@ def test_the_last_write_of_a_key_counts() -> None:
     rng = random.Random(1)
     count = KeyCount()
     living = set()
-    for _ in range(400_000):
-        key = b"%d" % rng.randrange(20_000)
-        exists = rng.random() < 0.6
-        count.note(key, exists=exists)
-        (living.add if exists else living.discard)(key)
+    for _ in range(400):
+        writes = [(b"%d" % rng.randrange(20_000), rng.random() < 0.6) for _ in range(1_000)]
+        count.note(writes)
+        for key, exists in writes:
+            (living.add if exists else living.discard)(key)
     assert count.total() == len(living)
 
 
@@ -30,8 +30,8 @@ def test_memory_stays_small_however_often_keys_are_written() -> None:
     try:
         count = KeyCount()
         for _ in range(3):
-            for number in range(keys):
-                count.note(b"a key with a long name/%d" % number, exists=True)
+            for first in range(0, keys, 1_000):
+                count.note((b"a key with a long name/%d" % number, True) for number in range(first, first + 1_000))
         assert count.total() == keys
         assert tracemalloc.get_traced_memory()[1] < 30 * keys, "a set of numbers takes three times that"
     finally:

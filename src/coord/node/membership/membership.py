@@ -21,7 +21,7 @@ from coord.node.core.listing import Listing
 from coord.node.election import Election
 from coord.node.membership import conf_change
 from coord.node.membership.conf_change import Introduced, Move, View
-from coord.protocol.entries import Member, Membership, encode_members, initial_member_id
+from coord.protocol.entries import Member, Membership, encode_members
 from coord.protocol.ops import Method
 from coord.protocol.requests import check_request
 from coord.raft.types import Configuration
@@ -52,14 +52,6 @@ class StuckFollowers:
     def find(self, match: Mapping[int, int], now: float) -> frozenset[int]:
         """Return the ids of the followers that are behind and have made no progress for `timeout_s`."""
         return frozenset(one[0] for one in match.items() if now - self._since.get(one, now) >= self.timeout_s)
-
-
-def initial_members(token: str, initial_cluster: Sequence[tuple[str, Sequence[str]]]) -> tuple[Member, ...]:
-    """Return the members that the flags name. None of them has joined, and their order does not matter."""
-    members = [
-        Member(initial_member_id(token, name, urls), name, tuple(sorted(urls)), ()) for name, urls in initial_cluster
-    ]
-    return tuple(sorted(members, key=lambda member: member.id))
 
 
 def configuration_of(machine: StateMachine, initial: Configuration | None, member_id: int) -> Configuration:

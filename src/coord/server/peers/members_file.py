@@ -1,4 +1,4 @@
-"""Keeps `--members-file` current, and reads it in place of `--initial-cluster`."""
+"""Keeps `--members-file` current. A node reads it at its start, in `server/start/flags.py`."""
 
 from __future__ import annotations
 
@@ -7,32 +7,12 @@ from typing import Final
 
 import trio
 
-from coord.config import ServeConfig
-from coord.config.addresses import parse_url
-from coord.errors import ConfigError
 from coord.helpers.atomic_file import write_atomically
-from coord.helpers.members_file import MemberUrls, read_members, render_members
+from coord.helpers.members_file import MemberUrls, render_members
 from coord.node.node import Node
 
 _RETRY_S: Final = 60.0
 _WARNING: Final = "members file"
-
-
-def initial_cluster_of(config: ServeConfig) -> tuple[tuple[str, tuple[str, ...]], ...]:
-    """Return the name and the peer URLs of each initial member. Raises `ConfigError`.
-
-    They come from `--members-file`, unless `--initial-cluster` was given explicitly.
-    """
-    members = {name: tuple(map(str, urls)) for name, urls in config.initial_cluster}
-    if config.members_file and "initial-cluster" not in config.sources:
-        try:
-            for name, listed in read_members(Path(config.members_file)).items():
-                urls = tuple(str(parse_url(url).plain) for url in listed.peer_urls)
-                if set(urls).isdisjoint(members[config.name]):
-                    members.setdefault(name, urls)
-        except ValueError as error:
-            raise ConfigError(f"--members-file cannot be used: {error}") from None
-    return tuple(members.items())
 
 
 async def record_members(path: Path, node: Node) -> None:

@@ -24,8 +24,8 @@ from coord.errors import DamageError, DataDirError
 from coord.etcd.files.bolt_reader import open_bolt
 from coord.etcd.files.from_etcd import EtcdSnapshot, EtcdView
 from coord.etcd.files.restored_log import RestoredLog, read_restored_log, segments_in
-from coord.node.membership.membership import initial_members
 from coord.observe.log import Log
+from coord.protocol.entries import initial_members
 from coord.store.data_directory import ETCD_DATABASE, IDENTITY_NAME, OWN_NAMES
 from coord.store.member_folder import data_path, guard_log, make_member_folder
 from coord.store.offline.policy import ETCD_RUNBOOK

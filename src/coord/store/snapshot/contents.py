@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from array import array
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import Final
 
 from attrs import define, field, frozen
@@ -57,15 +57,16 @@ class KeyCount:
     an earlier one with the same hash."""
     _compact_at: list[int] = field(factory=lambda: [_COMPACT_FROM] * _PARTS)
 
-    def note(self, key: bytes, *, exists: bool) -> None:
-        """Record that `key` was put or, if `exists` is False, deleted."""
-        number = hash(key) & (1 << 62) - 1
-        at = number % _PARTS
-        part = self._parts[at]
-        part.append(number << 1 | exists)
-        if len(part) >= self._compact_at[at]:
-            part = self._parts[at] = array("Q", (existing << 1 | 1 for existing in _existing(part)))
-            self._compact_at[at] = len(part) + len(part) // 4 + _COMPACT_FROM
+    def note(self, writes: Iterable[tuple[bytes, bool]]) -> None:
+        """Record a batch of writes. Each is a key, and whether it exists afterwards."""
+        parts = self._parts
+        for key, exists in writes:
+            number = hash(key) & (1 << 62) - 1
+            parts[number % _PARTS].append(number << 1 | exists)
+        for at, part in enumerate(parts):
+            if len(part) >= self._compact_at[at]:
+                kept = parts[at] = array("Q", (existing << 1 | 1 for existing in _existing(part)))
+                self._compact_at[at] = len(kept) + len(kept) // 4 + _COMPACT_FROM
 
     def total(self) -> int:
         """Return how many keys exist."""
@@ -115,9 +116,8 @@ class ContentsCollector:
             self.consumer.put(name, keys, values)
 
     def _count(self, values: Sequence[bytes]) -> None:
-        for value in values:
-            key, _, _, version, _, _ = decode_trusted(value[CHECKSUM_BYTES:])
-            self._keys.note(key, exists=version > 0)
+        records = map(decode_trusted, [value[CHECKSUM_BYTES:] for value in values])
+        self._keys.note([(key, version > 0) for key, _, _, version, _, _ in records])
 
     def result(self, head: SnapshotHead) -> Contents:
         """Return the summary of the snapshot, once all its pairs have been passed to `put`."""

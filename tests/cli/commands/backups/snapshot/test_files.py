@@ -6,6 +6,8 @@ import bz2
 import gzip
 import io
 import lzma
+import subprocess
+import sys
 import tarfile
 from pathlib import Path
 
@@ -172,3 +174,14 @@ def test_a_killed_save_leaves_the_file_before_or_a_whole_one(tmp_path: Path) -> 
         path.write_bytes(data[:100])
     assert found == {data[:100], data}
     assert not list(tmp_path.glob(".saved*")), "the next save takes what a killed one has left"
+
+
+@pytest.mark.slow
+def test_a_restore_loads_neither_a_running_node_nor_a_client(tmp_path: Path) -> None:
+    file, _ = make_snapshot(tmp_path)
+    script = "import sys; from coord.cli.main import main; assert main() == 0; print(*sys.modules)"
+    words = [sys.executable, "-c", script, "snapshot", "restore", str(file), "--data-dir=restored"]
+    done = subprocess.run(words, cwd=tmp_path, env=clean_environ(), capture_output=True, text=True, check=True)
+    loaded = done.stdout.splitlines()[-1].split()
+    assert "coord.store.offline.restore" in loaded
+    assert not {"trio", "structlog", "coord.node.node", "coord.client.driver"}.intersection(loaded)

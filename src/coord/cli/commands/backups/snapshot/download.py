@@ -10,7 +10,7 @@ from collections.abc import Callable, Generator, Iterator
 from contextlib import contextmanager, suppress
 from itertools import count
 from pathlib import Path
-from typing import BinaryIO, Final
+from typing import TYPE_CHECKING, BinaryIO, Final
 
 from attrs import evolve
 
@@ -19,13 +19,15 @@ from coord.cli.global_flags import Settings
 from coord.cli.output.rows import human_bytes
 from coord.cli.stdio import show_message, show_progress
 from coord.client.core.retry import is_outage
-from coord.client.sync.client import BlockingClient
 from coord.errors import CoordError, DeadlineExceeded, FailedPrecondition, ResourceExhausted, Unavailable
 from coord.limits import KIB, MIB
 from coord.store.snapshot.contents import Contents, inspect
 from coord.store.snapshot.file import Read
 from coord.tools.errors import CommandError, NotYetError
 from coord.tools.wait import Wait
+
+if TYPE_CHECKING:
+    from coord.client.sync.client import BlockingClient
 
 CHUNK_TIMEOUT_S: Final = 30.0
 """The timeout for fetching one chunk, unless --command-timeout is longer. It is enough for a link of 64 kbit/s. The
@@ -36,7 +38,7 @@ _SHOW_S: Final = 0.2
 """The progress line is updated at most this often. Nobody could read a number that changes faster."""
 
 
-OnBegin = Callable[[BlockingClient], None]
+OnBegin = Callable[["BlockingClient"], None]
 
 
 def fetch(

@@ -31,6 +31,7 @@ from coord.helpers.ownership import ROOT
 from coord.helpers.sizes import size_bytes
 from coord.mvcc.revisions.revision_floor import LONG_REVISION_MIN
 from coord.protocol.features import RESTORE_TIMES
+from coord.server.start.flags import flags_of
 from coord.store.data_directory import IDENTITY_NAME
 from coord.store.member_folder import make_member_folder
 from coord.store.offline.policy import BUMPED_REVISION_MAX, WAIT_FOR_HOLDERS, Policy, restore_policy
@@ -197,8 +198,6 @@ def bump_of(line: Parsed) -> int:
 
 def founders_of(config: ServeConfig, policy: Policy) -> NewCluster:
     """Return the token and the members of the new cluster that a node with `config` would bootstrap."""
-    from coord.server.main import flags_of
-
     flags = flags_of(config)
     own = next(member for member in flags.members if member.id == flags.member_id)
     others = [member for member in flags.members if member.id != own.id]
