@@ -56,6 +56,9 @@ class Encoding(Protocol):
     def pairs(self, records: Iterable[bytes]) -> bytes:
         """Encode a run of items for the `kvs` of a `RangeResponse`, from records in coord's storage format."""
 
+    def event_items(self, events: Iterable[Message]) -> bytes:
+        """Encode a run of items for the `events` of a `WatchResponse`, from the decoded events of coord's protocol."""
+
     def around_items(self, field: Field) -> tuple[bytes, bytes]:
         """Return the bytes that open and close a repeated field, such as `"name":[` and `]` in JSON."""
 
@@ -63,4 +66,4 @@ class Encoding(Protocol):
         """Return the bytes that open and close a message nested in `field`, or a top-level one if `field` is None."""
 
     def events(self, revision: int, watches: Sequence[int], events: Message) -> Iterator[bytes]:
-        """Yield one encoded `WatchResponse` with `events` for each of the watch ids in `watches`."""
+        """Yield one encoded `WatchResponse` for each id in `watches`, with `events` as in `event_items`."""

@@ -6,8 +6,7 @@ Bytes are base64, 64-bit numbers are strings, and enumerations are names. Defaul
 from __future__ import annotations
 
 import re
-from base64 import b64encode, urlsafe_b64decode
-from binascii import Error as Base64Error
+from binascii import a2b_base64, b2a_base64
 from collections import deque
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
 from functools import cache
@@ -25,7 +24,7 @@ from coord.etcd.services.unary import key_value
 from coord.etcd.status import INVALID_ARGUMENT
 from coord.node.core.ports import NodePort
 
-_TO_URL_SAFE: Final = bytes.maketrans(b"+/", b"-_")
+_NOT_COUNTED: Final = bytes(byte for byte in range(256) if byte not in b"{[,")
 _BITS: Final = {
     "int64": (-(1 << 63), 1 << 63),
     "uint64": (0, 1 << 64),
@@ -34,6 +33,7 @@ _BITS: Final = {
 }
 _DIGITS_MAX: Final = 32
 _BRACES: Final = re.compile(rb'["\\{}]')
+_PAIR: Final = b'{"key":"%b","create_revision":"%d","mod_revision":"%d","version":"%d"%b}'
 _BLANKS: Final = b" \t\r\n"
 
 
@@ -54,8 +54,8 @@ class JsonEncoding:
         # Estimate the numbers of fields and messages by counting punctuation, and enforce the limits before parsing.
         # The JSON parser cannot be paused, and allocates 70 bytes for each `{}`. Real names and URLs contain too few of
         # these characters to distort the count.
-        objects = data.count(b"{")
-        check_counts(name, data.count(b",") + data.count(b"[") + objects, objects - 1)
+        punctuation = data.translate(None, _NOT_COUNTED)
+        check_counts(name, len(punctuation), punctuation.count(b"{") - 1)
         values, steps = _steps(name, data)
         yield
         yield from steps
@@ -88,7 +88,10 @@ class JsonEncoding:
         return orjson.dumps(list(map(_to_json(MESSAGES[name][place].type), items)))[1:-1]
 
     def pairs(self, records: Iterable[bytes]) -> bytes:
-        return self.items("RangeResponse", 1, [key_value(decode_trusted(record)) for record in records])
+        return b",".join(map(_pair, map(decode_trusted, records)))
+
+    def event_items(self, events: Iterable[Message]) -> bytes:
+        return b",".join(map(_event, events))
 
     def around_items(self, field: Field) -> tuple[bytes, bytes]:
         return b'"%b":[' % field.name.encode(), b"]"
@@ -97,9 +100,11 @@ class JsonEncoding:
         return b"{" if field is None or field.is_repeated else b'"%b":{' % field.name.encode(), b"}"
 
     def events(self, revision: int, watches: Sequence[int], events: Message) -> Iterator[bytes]:
+        """Yield one `WatchResponse` for each watch id. The events are encoded only once, and shared by all."""
+        items = self.event_items(events)
         for watch_id in watches:
-            values = [self.header(revision), watch_id, False, False, 0, "", False, events]
-            yield self.write("WatchResponse", values)
+            head = self.write("WatchResponse", [self.header(revision), watch_id]).removesuffix(b"}")
+            yield b'%b,"events":[%b]}' % (head, items)
 
 
 def from_object(name: str, value: Mapping[str, Any]) -> Message:
@@ -304,15 +309,30 @@ def _enum(field: Field, item: Any) -> int:
 def _bytes(field: Field, item: str) -> bytes:
     """Decode base64 in any form: URL-safe or not, with padding or not."""
     try:
-        text = item.encode("ascii").translate(_TO_URL_SAFE).rstrip(b"=")
-        if not re.fullmatch(rb"[\w-]*", text):
-            raise ValueError(item)
-        return urlsafe_b64decode(text + b"=" * (-len(text) % 4))
-    except (ValueError, Base64Error):
+        text = item.replace("-", "+").replace("_", "/").rstrip("=")
+        return a2b_base64(text + "=" * (-len(text) % 4), strict_mode=True)
+    except ValueError:
         raise DecodeError(f"{field.name} must be base64-encoded, not {_shown(item)}") from None
 
 
 # ---- writing
+
+
+def _pair(record: Message) -> bytes:
+    """Encode a decoded record as a `KeyValue`. Ranges consist of these, and `_write` takes four times as long."""
+    key, create, mod, version, lease, value = record
+    if not (create and version):
+        return orjson.dumps(_write("KeyValue", key_value(record)))  # a deleted key, whose zeros are left out
+    end = b',"value":"%b"' % b2a_base64(value, newline=False) if value else b""
+    if lease:
+        end += b',"lease":"%d"' % lease
+    return _PAIR % (b2a_base64(key, newline=False), create, mod, version, end)
+
+
+def _event(event: Message) -> bytes:
+    is_delete, record, before = event
+    previous = b"" if before is None else b',"prev_kv":' + _pair(before)
+    return b'{%b"kv":%b%b}' % (b'"type":"DELETE",' if is_delete else b"", _pair(record), previous)
 
 
 def _write(name: str, values: Sequence[Any]) -> dict[str, Any]:
@@ -334,7 +354,7 @@ def _to_json(kind: str) -> Callable[[Any], Any]:
     if kind in ("int64", "uint64"):
         return str
     if kind == "bytes":
-        return lambda value: b64encode(value).decode()
+        return lambda value: b2a_base64(value, newline=False).decode()
     if kind in ENUMS:
         names = ENUMS[kind]
         return lambda value: names[value] if 0 <= value < len(names) else value

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final
 from attrs import define, frozen
 
 from coord.errors import DecodeError
-from coord.etcd.encoding.pairs import write_key_value, write_pairs
+from coord.etcd.encoding.pairs import write_events, write_key_value, write_pairs
 from coord.etcd.encoding.request_limits import DEPTH_MAX, FIELDS_AT_ONCE, Todo, in_steps, too_deep
 from coord.etcd.encoding.schema import ENUMS, MESSAGES, Field
 from coord.etcd.encoding.varint import varint
@@ -325,6 +325,7 @@ class ProtobufEncoding:
     read_in_steps = staticmethod(read_in_steps)
     write = staticmethod(write)
     pairs = staticmethod(write_pairs)
+    event_items = staticmethod(write_events)
 
     def decode_error_status(self, error: DecodeError) -> tuple[int, str]:
         """Return the gRPC status and text for an undecodable request, with the same wording as Go's gRPC servers."""
@@ -373,7 +374,7 @@ class ProtobufEncoding:
 
     def events(self, revision: int, watches: Sequence[int], events: Message) -> Iterator[bytes]:
         """Yield one `WatchResponse` for each watch id. The events are encoded only once, and shared by all."""
-        tail = write("WatchResponse", [None, 0, False, False, 0, "", False, events])
+        tail = write_events(events)
         header = self.write_header_only(revision)
         for watch_id in watches:
             yield b"%b\x10%b%b" % (header, varint(watch_id), tail) if watch_id else header + tail

@@ -25,7 +25,6 @@ from coord.etcd.encoding.protobuf import Message
 from coord.etcd.encoding.schema import MESSAGES
 from coord.etcd.requester import Requester
 from coord.etcd.services.handler import Connection, StreamHandler
-from coord.etcd.services.unary import key_value
 from coord.etcd.status import UNAVAILABLE, needs_leader, status_of
 from coord.limits import KIB, MIB, REQUESTS_OPEN_PER_CONNECTION, WATCH_BACKLOG_MAX, WATCH_WAITING_BYTES_MAX
 from coord.node.watches.fragments import Fragment
@@ -215,7 +214,7 @@ class WatchStream(StreamHandler):
                 self._queue_events()
             self._ids = ids
             self._revision = revision
-            self._events += _events(rest[0])
+            self._events += rest[0]
             self._event_bytes += len(notification)
         elif kind == Notification.PROGRESS:
             self._respond(revision, [one for one in ids if self._starts.get(one, 0) <= revision])
@@ -340,8 +339,7 @@ class WatchStream(StreamHandler):
         return fragment.translated(type(self.connection.encoding), self._translate)
 
     def _translate(self, fragment: Fragment) -> bytes:
-        events = _events(decode_trusted(array_head(fragment.count) + fragment.events()))
-        return self.connection.encoding.items(self.response_type, _EVENTS, events)
+        return self.connection.encoding.event_items(decode_trusted(array_head(fragment.count) + fragment.events()))
 
     # ---- the `Output` interface for this stream's requester
 
@@ -378,7 +376,3 @@ def _reason(error: ApiError) -> str:
     text = status_of(error).text
     is_auth_error = error.kind in (*_AUTH_ERRORS, Kind.NO_LOGIN)
     return f"rpc error: code = {error.code} desc = {text}" if is_auth_error else error.text
-
-
-def _events(events: list[Any]) -> list[list[Any]]:
-    return [[kind, key_value(pair), None if before is None else key_value(before)] for kind, pair, before in events]

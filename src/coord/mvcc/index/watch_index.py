@@ -6,7 +6,7 @@ lookup for each length in use. All other intervals are in a balanced tree.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Hashable, Iterator
+from collections.abc import Callable, Hashable, Iterable
 from typing import Generic, TypeVar
 
 from coord.mvcc.index.interval_tree import IntervalTree
@@ -78,18 +78,20 @@ class WatchIndex(Generic[T]):
             return found.get(name)
         return found if found is not None and self._name_of(found) == name else None
 
-    def match(self, key: bytes) -> Iterator[T]:
-        """Yield the watchers whose interval holds `key`."""
+    def match(self, key: bytes) -> list[T]:
+        """Return the watchers whose interval holds `key`."""
+        matches: list[T] = []
         found = self._keys.get(key)
         if found is not None:
-            yield from _members(found)
+            matches += _members(found)
         for length, prefixes in self._prefixes.items():
             found = prefixes.get(key[:length])
             if found is not None:
-                yield from _members(found)
+                matches += _members(found)
         if self._intervals:
             for interval in self._tree.stab(key):
-                yield from _members(self._intervals[interval])
+                matches += _members(self._intervals[interval])
+        return matches
 
     def _add(self, table: dict[K, T | _Bucket[T]], place: K, watcher: T) -> None:
         found = table.get(place)
@@ -112,8 +114,5 @@ class WatchIndex(Generic[T]):
             del table[place]
 
 
-def _members(found: T | _Bucket[T]) -> Iterator[T]:
-    if isinstance(found, _Bucket):
-        yield from found.values()
-    else:
-        yield found
+def _members(found: T | _Bucket[T]) -> Iterable[T]:
+    return found.values() if isinstance(found, _Bucket) else (found,)

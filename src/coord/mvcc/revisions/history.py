@@ -9,7 +9,6 @@ from coord.codec import decode_trusted
 from coord.mvcc.apply_result import RawEvent
 from coord.mvcc.backend import Backend, Position
 from coord.mvcc.index.key_index import MOD, KeyIndex, State
-from coord.mvcc.records import decode_record
 from coord.mvcc.sessions.leases import LeaseTable
 from coord.mvcc.slicing import Steps
 from coord.types import EventType
@@ -77,7 +76,7 @@ def events_of(records: Iterable[Stored], index: KeyIndex) -> Iterator[tuple[int,
                 yield current, events
             current = mod
             events = []
-        key, create, _, version, _, _ = decode_record(record)
+        key, create, _, version, _, _ = decode_trusted(record)
         previous = None if create == mod else index.position_at(key, mod - 1)
         events.append((key, _PUT if version else _DELETE, record, previous))
     if events:

@@ -42,7 +42,7 @@ def find_spans(backend: Backend, revision: int, watches: Sequence[Watch]) -> Ste
     while start is not None and hits:
         records, start = read_slice(backend, start, revision, _STEP)
         for _, sub, record in records:
-            for keys in list(index.match(key_of(record))):
+            for keys in index.match(key_of(record)):
                 hits[keys] += 1
                 spans[keys] = spans.get(keys, (sub,))[0], sub
                 if hits[keys] == _HITS_MAX:

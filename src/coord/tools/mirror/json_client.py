@@ -12,13 +12,14 @@ import re
 import socket
 import ssl
 import threading
-from base64 import b64decode, b64encode
+from binascii import a2b_base64, b2a_base64
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager, suppress
 from http.client import HTTPConnection, HTTPException, HTTPResponse, IncompleteRead, RemoteDisconnected
 from itertools import islice
 from typing import Any, Final, Protocol, TypeVar
 
+import orjson
 from attrs import define, field, frozen
 
 from coord.client.connection.endpoints import Endpoint
@@ -126,11 +127,11 @@ class _Gateway:
         with self.http.getresponse() as response:
             if response.status == 200 and path in ("watch", "maintenance/snapshot"):
                 while line := response.readline(bytes_max):
-                    yield json.loads(line)
+                    yield orjson.loads(line)
                 return
             data = _body(response, bytes_max)
         try:
-            answer: Json = {**json.loads(data)}
+            answer: Json = {**orjson.loads(data)}
         except (ValueError, TypeError, RecursionError):
             reason = data[:_QUOTED_BYTES].decode("utf-8", "replace").strip()
             raise _NoGateway(f"HTTP status {response.status}, {reason}") from None
@@ -222,7 +223,7 @@ class Cluster:
     def get(self, key: bytes, revision: int = 0) -> tuple[bytes, int] | None:
         """Return a key's value and the revision of its last change, or None."""
         for pair in self.call("kv/range", {"key": text(key), "revision": str(revision)}).get("kvs", ()):
-            return b64decode(pair.get("value", "")), int(pair["mod_revision"])
+            return a2b_base64(pair.get("value", "")), int(pair["mod_revision"])
         return None
 
     def pairs(self, prefix: bytes, revision: int = 0, *, keys_only: bool = False) -> Iterator[Pair]:
@@ -488,7 +489,7 @@ class Stream:
                 raise self._failure(
                     "did not send a complete etcd snapshot, which is needed to import its users", message
                 ) from message
-            yield b64decode(message["result"].get("blob", ""))
+            yield a2b_base64(message["result"].get("blob", ""))
 
     def close(self) -> None:
         """End the call."""
@@ -526,7 +527,7 @@ class Stream:
 
 def text(data: bytes) -> str:
     """Return bytes in Base64, as the gateway takes them."""
-    return b64encode(data).decode()
+    return b2a_base64(data, newline=False).decode()
 
 
 def interval(prefix: bytes) -> Json:
@@ -547,8 +548,13 @@ def _body(response: HTTPResponse, bytes_max: int) -> bytes:
 
 
 def _record(wire: Json) -> Record:
-    lease, created, changed = (int(wire.get(name, 0)) for name in ("lease", "create_revision", "mod_revision"))
-    return Record(b64decode(wire["key"]), b64decode(wire.get("value", "")), lease, created, changed)
+    return Record(
+        a2b_base64(wire["key"]),
+        a2b_base64(wire.get("value", "")),
+        int(wire.get("lease", 0)),
+        int(wire.get("create_revision", 0)),
+        int(wire.get("mod_revision", 0)),
+    )
 
 
 def _error(wire: Json) -> ApiError:
