@@ -8,7 +8,7 @@ import pytest
 from attrs import evolve
 
 from coord.cli.output.fields import FieldsPrinter
-from coord.cli.output.json import JsonPrinter, document
+from coord.cli.output.json import JsonPrinter, document, flat_documents
 from coord.cli.output.jsonl import JsonLinesPrinter
 from coord.cli.output.printer import EndpointHash, EndpointStatus, Printer, WatchEvents
 from coord.cli.output.rows import go_duration, human_bytes
@@ -271,3 +271,30 @@ def test_the_status_names_the_state_and_keeps_its_columns() -> None:
     for quiet in (asked("learner"), asked("serving", "a warning"), asked("", "no leader")):
         assert b"state" not in TablePrinter().status(quiet)
     assert json.loads(JsonLinesPrinter().status(asked("learner")))["state"] == "learner"
+
+
+@pytest.mark.parametrize(
+    ("text", "shown"),
+    [
+        ("é\x7f", "é\\u007f"),
+        ("\x7f", "\\u007f"),
+        ("\x9b\u2029\U000e0001", "\\u009b\\u2029\\udb40\\udc01"),
+        ("\udcff", "?"),
+        ('\n"},{"\n{', '\\n\\"},{\\"\\n{'),
+    ],
+)
+def test_json_lines_are_escaped_alike_one_by_one_and_together(text: str, shown: str) -> None:
+    objects = [{"a": text, "b": {"c": 1, "d": text}}, {}, {"e": "<"}]
+    expected = f'{{"a":"{shown}","b":{{"c":1,"d":"{shown}"}}}}\n{{}}\n{{"e":"\\u003c"}}\n'.encode()
+    assert flat_documents(objects) == b"".join(map(document, objects)) == expected
+
+
+def test_jsonl_starts_the_encoder_once_for_a_page_or_a_batch(monkeypatch: pytest.MonkeyPatch) -> None:
+    dumps = json.dumps
+    calls = []
+    monkeypatch.setattr(json, "dumps", lambda value, **options: calls.append(value) or dumps(value, **options))
+    printer = JsonLinesPrinter()
+    batch = r.Batch(Revision(7), [Event(EventType.PUT, PAIR, LEASED)] * 100)
+    assert printer.get(r.RangeResponse(HEADER, [PAIR, LEASED] * 50, False, 100)).count(b"\n") == 100
+    assert printer.watch(WatchEvents(HEADER, batch)).count(b"\n") == 100
+    assert len(calls) == 2

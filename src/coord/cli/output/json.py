@@ -7,7 +7,7 @@ A field that is zero, empty or false is omitted or included exactly as etcdctl d
 from __future__ import annotations
 
 import json
-from base64 import b64encode
+from binascii import b2a_base64
 from collections.abc import Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
@@ -31,8 +31,7 @@ _ESCAPED: Final = {
     "<": "\\u003c",
     ">": "\\u003e",
     "&": "\\u0026",
-    "\u2028": "\\u2028",
-    "\u2029": "\\u2029",
+    "\x7f": "\\u007f",
 }
 
 
@@ -215,15 +214,30 @@ def registration_object(update: RegistrationUpdate) -> dict[str, Any]:
 
 def document(value: Any) -> bytes:
     """Return `value` as one line of JSON, escaped as Go escapes it."""
-    text = json.dumps(value, ensure_ascii=False, separators=(",", ":"))
+    return _escaped_lines(json.dumps(value, ensure_ascii=False, separators=(",", ":")))
+
+
+def flat_documents(objects: Sequence[dict[str, Any]]) -> bytes:
+    """Return the `document` of each object, several times faster. The objects must not contain arrays."""
+    # Starting the encoder costs more than encoding a small object, so encode them all as one array. JSON escapes the
+    # line breaks in strings, so each one in the text is a separator, and a quote follows those within an object.
+    text = json.dumps(objects, ensure_ascii=False, separators=("\n", ":"))
+    return _escaped_lines(text[1:-1].replace('\n"', ',"')) if objects else b""
+
+
+def _escaped_lines(text: str) -> bytes:
     for char, escape in _ESCAPED.items():
         text = text.replace(char, escape)
-    data = text.encode("utf-8", "replace")
-    if not text.isprintable():
-        # JSON allows control characters from 0x7f upwards unescaped, but a terminal would interpret them, so escape
-        # them.
-        data = "".join(char if char.isprintable() else _escape(char) for char in data.decode()).encode()
-    return data + b"\n"
+    if not text.isascii():
+        text = "\n".join(map(_for_terminal, text.split("\n")))
+    return text.encode() + b"\n"
+
+
+def _for_terminal(line: str) -> str:
+    """Escape the control characters above ASCII. JSON allows them unescaped, but a terminal would interpret them."""
+    if line.isprintable():
+        return line
+    return "".join(char if char.isprintable() else _escape(char) for char in line.encode("utf-8", "replace").decode())
 
 
 def _escape(char: str) -> str:
@@ -263,7 +277,7 @@ def _members(members: Sequence[Member]) -> list[dict[str, Any]]:
 
 
 def _base64(data: bytes) -> str:
-    return b64encode(data).decode()
+    return b2a_base64(data, newline=False).decode()
 
 
 def _pair(pair: KeyValue) -> dict[str, Any]:

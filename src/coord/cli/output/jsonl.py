@@ -11,7 +11,7 @@ from base64 import b64encode
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any
 
-from coord.cli.output.json import document, instance_object, registration_object
+from coord.cli.output.json import document, flat_documents, instance_object, registration_object
 from coord.cli.output.locks import holder_object
 from coord.cli.output.printer import (
     EndpointHash,
@@ -35,14 +35,14 @@ class JsonLinesPrinter:
     def get(self, response: r.RangeResponse) -> bytes:
         if not response.kvs and response.count:
             return document({"count": response.count})
-        return _lines(_pair(pair) for pair in response.kvs)
+        return flat_documents([_pair(pair) for pair in response.kvs])
 
     def get_pages(self, pages: Iterable[r.RangeResponse]) -> Iterator[bytes]:
         return map(self.get, pages)
 
     def delete(self, response: r.DeleteResponse) -> bytes:
         head = {"deleted": response.deleted, "revision": response.header.revision}
-        return _lines([head, *(_pair(pair) for pair in response.prev_kvs)])
+        return flat_documents([head, *(_pair(pair) for pair in response.prev_kvs)])
 
     def txn(self, response: r.TxnResponse) -> bytes:
         head = {"succeeded": response.succeeded, "revision": response.header.revision}
@@ -51,7 +51,7 @@ class JsonLinesPrinter:
     def watch(self, events: WatchEvents) -> bytes:
         if events.canceled:
             return document({"type": "CANCELED", "compact_revision": events.compact_revision})
-        return _lines(_event(event) for event in events.batch.events) or document(
+        return flat_documents([_event(event) for event in events.batch.events]) or document(
             {"type": "PROGRESS", "revision": events.batch.revision}
         )
 
@@ -202,14 +202,14 @@ def _member(member: Member) -> dict[str, Any]:
 
 
 def _pair(pair: KeyValue) -> dict[str, Any]:
-    return {
-        **text_field("key", pair.key),
-        **text_field("value", pair.value),
-        "create_revision": pair.create_revision,
-        "mod_revision": pair.mod_revision,
-        "version": pair.version,
-        **({"lease": f"{pair.lease:016x}"} if pair.lease else {}),
-    }
+    key, create_revision, mod_revision, version, lease, value = pair
+    fields: dict[str, Any] = text_field("key", key) | text_field("value", value)
+    fields["create_revision"] = create_revision
+    fields["mod_revision"] = mod_revision
+    fields["version"] = version
+    if lease:
+        fields["lease"] = f"{lease:016x}"
+    return fields
 
 
 def _event(event: Event) -> dict[str, Any]:
