@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-from functools import lru_cache
 from typing import Final
 
 _UINT64: Final = 1 << 64
 
 
-@lru_cache(1024)  # lengths and versions repeat, and a hit costs a third of a call
 def varint(value: int) -> bytes:
     """Encode an integer as a protobuf varint. A negative integer takes ten bytes."""
     if 0 <= value < 0x80:
