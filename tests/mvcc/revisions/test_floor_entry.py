@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from coord.codec import decode
-from coord.mvcc.machine import META_KEY
+from coord.mvcc.revisions.restore import META_KEY
 from coord.protocol.entries import encode_floor, encode_version
 from coord.protocol.ops import Op
 from tests.mvcc.rig import Rig

@@ -10,9 +10,9 @@ import pytest
 from coord.codec import decode
 from coord.errors import Compacted, PermissionDenied
 from coord.mvcc.backend import Table
-from coord.mvcc.machine import META_KEY, StateMachine
+from coord.mvcc.machine import StateMachine
 from coord.mvcc.revisions import past, times
-from coord.mvcc.revisions.restore import JUMP, restored_meta
+from coord.mvcc.revisions.restore import JUMP, META_KEY, restored_meta
 from coord.protocol.entries import WritesHeader, encode_version, encode_writes
 from coord.protocol.ops import Method, Op
 from tests.mvcc.rig import ALL, COMPACT, DELETE, PUT, Rig, frame, run

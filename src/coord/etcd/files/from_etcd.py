@@ -18,8 +18,7 @@ from coord.etcd.files.key_values import read_key_value, read_row_key, record_of
 from coord.limits import LEASE_TTL_S_MAX, USER_NAME_BYTES_MAX
 from coord.mvcc.auth.rows import StoredAuth, User
 from coord.mvcc.backend import Table
-from coord.mvcc.machine import META_KEY
-from coord.mvcc.revisions.restore import Meta, foreign_meta
+from coord.mvcc.revisions.restore import META_KEY, Meta, foreign_meta
 from coord.protocol.features import NEWEST
 from coord.protocol.invites import parse_record
 from coord.protocol.passwords import is_hash

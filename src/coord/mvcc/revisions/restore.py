@@ -10,6 +10,9 @@ from coord.codec import decode_trusted, encode
 from coord.limits import CLIENT_RECORDS_MAX
 from coord.types import NEVER_COMPACTED
 
+META_KEY: Final = b"machine"
+"""The key of the meta row, which holds the applied index, the revision and other counters. In stores from older
+releases, the row may lack its last fields."""
 JUMP: Final = 10**9
 """What a restore adds to the log index, and also to the revision if that cannot be derived from the clock (S55).
 

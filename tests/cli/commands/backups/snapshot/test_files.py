@@ -184,4 +184,4 @@ def test_a_restore_loads_neither_a_running_node_nor_a_client(tmp_path: Path) -> 
     done = subprocess.run(words, cwd=tmp_path, env=clean_environ(), capture_output=True, text=True, check=True)
     loaded = done.stdout.splitlines()[-1].split()
     assert "coord.store.offline.restore" in loaded
-    assert not {"trio", "structlog", "coord.node.node", "coord.client.driver"}.intersection(loaded)
+    assert not {"trio", "structlog", "coord.mvcc.machine", "coord.client.driver"}.intersection(loaded)

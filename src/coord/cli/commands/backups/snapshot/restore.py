@@ -10,7 +10,7 @@ import time
 from collections.abc import Iterator
 from contextlib import contextmanager, nullcontext, suppress
 from pathlib import Path
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from attrs import evolve
 
@@ -35,13 +35,15 @@ from coord.server.start.flags import flags_of
 from coord.store.data_directory import IDENTITY_NAME
 from coord.store.member_folder import make_member_folder
 from coord.store.offline.policy import BUMPED_REVISION_MAX, WAIT_FOR_HOLDERS, Policy, restore_policy
-from coord.store.offline.replay import RestorePoint, replay, time_text
 from coord.store.offline.restore import NewCluster, check_free
 from coord.store.offline.restore import restore as restore_snapshot
 from coord.store.snapshot.contents import Contents
 from coord.store.snapshot.file import Read
 from coord.tools.earlier_revisions import Traces
 from coord.tools.errors import bad_arguments, file_errors
+
+if TYPE_CHECKING:
+    from coord.store.offline.replay import RestorePoint
 
 _OPTIONS = (
     "config-file",
@@ -61,6 +63,8 @@ def _size_value(text: str) -> int:
 
 
 def _moment_value(text: str) -> RestorePoint | None:
+    from coord.store.offline.replay import RestorePoint  # lazy: only a replay needs the state machine
+
     if text.isascii() and text.isdigit():
         return RestorePoint(revision=int(text))
     try:
@@ -134,6 +138,11 @@ def replayed(line: Parsed, read: Read, name: str, path: Path) -> Iterator[tuple[
     if not archive:
         yield read, name, []
         return
+    from coord.store.offline.replay import RestorePoint, replay, time_text
+
+    def show_time(time_ms: int) -> None:
+        show_progress(f"At {time_text(time_ms)}")
+
     if moment is not None and moment.time_ms:
         show_message(understood("at", moment.time_ms, int(time.time() * 1000)))
     directory = Path(archive)
@@ -146,7 +155,7 @@ def replayed(line: Parsed, read: Read, name: str, path: Path) -> Iterator[tuple[
     with ownership, _work_beside(disk, path) as work:
         gc.disable()  # the replay makes no cycles, and each collection would scan the whole key index
         try:
-            reached = replay(disk, read, name, directory, moment or RestorePoint(), work, _show)
+            reached = replay(disk, read, name, directory, moment or RestorePoint(), work, show_time)
         finally:
             gc.enable()
             show_progress("")
@@ -164,10 +173,6 @@ def replayed(line: Parsed, read: Read, name: str, path: Path) -> Iterator[tuple[
             notes.append(f"Later changes may be missing: {reached.damage}.")
         with reached.file.open("rb") as file:
             yield file.read, f"{name} with {archive}", notes
-
-
-def _show(time_ms: int) -> None:
-    show_progress(f"At {time_text(time_ms)}")
 
 
 @contextmanager
