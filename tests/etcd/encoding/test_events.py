@@ -38,7 +38,7 @@ def test_events_equal_those_of_the_generic_encoder(encoding: Any) -> None:
 
 @pytest.mark.parametrize("encoding", ENCODINGS, ids=type)
 def test_pairs_equal_those_of_the_generic_encoder(encoding: Any) -> None:
-    records = [*PUTS, DELETE]
+    records = [*PUTS, DELETE, [b"k", 0, 7, 1, 0, b"v"], [b"k", 3, 7, 0, 0, b"v"]]
     assert encoding.pairs(map(encode, records)) == encoding.items("RangeResponse", 1, list(map(key_value, records)))
 
 

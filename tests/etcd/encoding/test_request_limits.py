@@ -89,3 +89,10 @@ def test_pipelined_requests_behind_an_open_stream_are_bounded() -> None:
     assert not server.is_full
     server.receive(bytes(2 * SHORT_MESSAGE_BYTES))
     assert server.is_full
+
+
+def test_json_is_refused_before_it_is_parsed_from_one_message_too_many(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(request_limits, "ETCD_MESSAGES_MAX", 2)
+    assert list(JSON.read_in_steps("TxnRequest", b'{"success":[{},{}]}'))
+    with pytest.raises(ApiError, match="too many operations"):
+        next(JSON.read_in_steps("TxnRequest", b'{"success":[{},{},{}]}'))
