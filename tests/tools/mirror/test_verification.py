@@ -150,6 +150,13 @@ def test_a_lock_in_the_target_is_no_difference_but_another_lease_is() -> None:
         verification_of({b"k": 7}, {b"k": 8, b"lock/8": 8, b"lock/9": 8}).check_equal()
 
 
+def test_a_skipped_key_of_the_source_is_no_difference() -> None:
+    verification = verification_of({b"k": 0, b"skipped": 0}, {})
+    verification.skips = b"skipped".__eq__
+    with pytest.raises(CommandError, match=r": 'k'$"):
+        verification.check_equal()
+
+
 def event(kind: str, key: bytes, revision: int) -> Json:
     return {"type": kind, "kv": {"key": b64encode(key).decode(), "mod_revision": revision}}
 
