@@ -13,6 +13,7 @@ from attrs import evolve
 from coord import QueueCounts, create_revision, op
 from coord.client.driver import Driver
 from coord.client.layout.queue_keys import due_time_s
+from coord.client.recipes.workers.queue.offer import CANDIDATES_MAX
 from coord.codec import encode
 from coord.errors import FenceLost, InvalidArgument, LockLost, LockUnreachable, OutcomeUnknown, no_space, too_many_ops
 from coord.protocol.ops import Op
@@ -414,7 +415,7 @@ async def test_busy_workers_keep_the_order_and_waste_few_writes(client, session,
 async def test_a_take_without_an_answer_takes_one_item(client, session, monkeypatch):
     queue = await filled(client, b"a", b"b")
     call = Driver.call
-    queue._state.candidates = 2
+    queue._state.candidates.note_answer(b"q/", 1, None)
 
     async def lose_answer(driver, is_write, code, *rest, **options):
         answer = await call(driver, is_write, code, *rest, **options)
@@ -433,7 +434,7 @@ async def test_a_take_without_an_answer_adopts_no_other_claim_of_its_session(cli
     call = Driver.call
 
     async def hold(task_status):
-        async with client.queue("q").claim(session) as item:
+        async with client.queue("q").claim(session, wait=0) as item:
             task_status.started(item.value)
             await trio.sleep_forever()
 
@@ -450,12 +451,46 @@ async def test_a_take_without_an_answer_adopts_no_other_claim_of_its_session(cli
         nursery.cancel_scope.cancel()
 
 
+def test_a_get_whose_answer_is_lost_learns_from_the_retry_which_item_it_took(monkeypatch):
+    """S18: the last item of the longest offer has the largest answer, which the cluster must have recorded whole."""
+
+    async def scenario(cluster):
+        member = await cluster.leader()
+        async with cluster.client("rival") as rival, cluster.client("worker") as worker:
+            queue = await filled(worker, *(b"%d" % number for number in range(CANDIDATES_MAX + 1)))
+            queue._state.candidates.note_answer(b"q/", CANDIDATES_MAX, None)
+            call = Driver.call
+
+            async def lose_answer():
+                await trio.sleep(0.5)
+                assert len(await keys(rival)) == 1
+                cluster.reset(member, "worker")
+                cluster.heal()
+
+            async def overtaken(driver, is_write, *rest, **options):
+                if is_write:
+                    monkeypatch.setattr(Driver, "call", call)
+                    for _ in range(CANDIDATES_MAX - 1):
+                        await rival.queue("q").get()
+                    cluster.slow(member, "worker", 5)
+                    nursery.start_soon(lose_answer)
+                return await call(driver, is_write, *rest, **options)
+
+            monkeypatch.setattr(Driver, "call", overtaken)
+            async with trio.open_nursery() as nursery:
+                assert int(await queue.get()) == CANDIDATES_MAX - 1
+            assert worker.counters.retries
+            assert int(await queue.get()) == CANDIDATES_MAX
+
+    play(scenario, size=1)
+
+
 @on_a_node
 async def test_a_take_that_is_refused_is_tried_again(client, session, monkeypatch):
     queue = await filled(client, b"a", b"b")
     call = Driver.call
     refusals = [no_space(), too_many_ops()]
-    queue._state.candidates = 2
+    queue._state.candidates.note_answer(b"q/", 1, None)
 
     async def refuse(driver, is_write, *rest, **options):
         if is_write and refusals:

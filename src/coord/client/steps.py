@@ -7,7 +7,7 @@ to run steps, so a recipe is written once, and can be tested without a client.
 from __future__ import annotations
 
 import math
-from collections.abc import Generator, Sequence
+from collections.abc import Callable, Generator, Sequence
 from typing import Any, Final, Generic, NamedTuple, TypeVar
 
 from attrs import define, frozen
@@ -62,6 +62,14 @@ class Pause:
     seconds: float
 
 
+@define(eq=False)
+class AwaitWake:
+    """A step that makes a recipe sleep until another recipe of the same client calls `wake`."""
+
+    wake: Callable[[], object] = bool
+    """The runner sets this function when the sleep begins. A call before or after the sleep does nothing."""
+
+
 @define
 class Reply(Generic[Answer]):
     """The result that a recipe gets for a request that it yielded; `answer` is the parsed response."""
@@ -72,7 +80,7 @@ class Reply(Generic[Answer]):
     (S20)."""
 
 
-Steps = Generator[CallCluster | CallAll | AwaitChange | Pause, Any, Outcome]
+Steps = Generator[CallCluster | CallAll | AwaitChange | AwaitWake | Pause, Any, Outcome]
 
 
 def call(request: Request[Answer], timeout: float | None = None) -> Steps[Reply[Answer]]:

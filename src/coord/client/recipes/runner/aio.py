@@ -13,7 +13,7 @@ from coord.client.core.watch_state import WatchState
 from coord.client.driver import Driver
 from coord.client.recipes.outages import PAUSE_S, LimitWait
 from coord.client.requests import Request
-from coord.client.steps import AwaitChange, CallAll, CallCluster, Outcome, Pause, Reply, Steps, StepsTimeout
+from coord.client.steps import AwaitChange, AwaitWake, CallAll, CallCluster, Outcome, Pause, Reply, Steps, StepsTimeout
 from coord.client.steps import call as call_step
 from coord.errors import ApiError, ConnectionFailed, CoordError, ResourceExhausted
 
@@ -29,8 +29,9 @@ async def run(
 
     With `shielded_s`, its requests continue even if the caller is cancelled, for at most this many seconds in total,
     after which `StepsTimeout` is raised. This is cheaper than a shielded cancel scope, but only works for recipes that
-    never wait on a watch. `when_sent` is called after the first request is sent, before its response is awaited.
-    `when_answered` is called after each successful response, and when a node queues a request for a lock.
+    never wait on a watch. `when_sent` is called after the first request is sent, before its response is awaited, or
+    before the first wait. `when_answered` is called after each successful response, and when a node queues a request
+    for a lock.
     """
     is_shielded = shielded_s != math.inf
     deadline = driver.now() + shielded_s if is_shielded else math.inf
@@ -59,7 +60,7 @@ async def run(
                 elif isinstance(step, CallAll):
                     result = await _call_all(driver, step)
                 else:
-                    await _wait(driver, step, queued_s)
+                    await _wait(driver, step, queued_s, when_sent)
             except CoordError as error:
                 if is_shielded and driver.now() >= deadline:
                     raise StepsTimeout from error
@@ -115,9 +116,17 @@ async def _telling_if_queued(sending: Awaitable[Call], wait: LockWait, tell: Cal
         wait.on_queued = None  # the contender keeps `wait`, so `tell` would close a reference cycle
 
 
-async def _wait(driver: Driver, step: AwaitChange | Pause, paused_s: float) -> None:
+async def _wait(
+    driver: Driver, step: AwaitChange | AwaitWake | Pause, paused_s: float, before: Callable[[], object] | None = None
+) -> None:
+    if before is not None:
+        before()
     if isinstance(step, Pause):
         await driver.loop.sleep(max(step.seconds - paused_s, 0.0))
+    elif isinstance(step, AwaitWake):
+        woken = driver.loop.event()
+        step.wake = woken.set
+        await woken.wait()
     elif step.timeout_s == math.inf:
         await _await_change(driver, step)
     else:

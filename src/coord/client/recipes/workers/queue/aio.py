@@ -125,17 +125,14 @@ class Queue:
         up to the client's timeout. If it cannot find out, it raises `OutcomeUnknown`: the item may be lost.
         """
         self._driver.require_own_run()
+        getter = steps.Getter(self._state, self._prefix)
         async with self._get_lock:
             while True:
-                for item in await run(self._driver, steps.first_items(self._state, self._prefix)):
-                    await self._driver.loop.checkpoint_if_cancelled()
-                    # Shield the delete from cancellation. If it were cancelled between request and response, the item
-                    # could be removed from the queue without being returned.
-                    with self._driver.loop.scope(shield=True):
-                        is_taken = await run(self._driver, steps.take(self._prefix, item))
-                    if is_taken:
-                        return item.value
-                    if is_taken is None:
-                        # The delete failed, so this item is still first. Read the queue again instead of skipping
-                        # ahead.
-                        break
+                items = await run(self._driver, getter.find())
+                await self._driver.loop.checkpoint_if_cancelled()
+                # Shield the delete from cancellation. If it were cancelled between request and response, the item could
+                # be removed from the queue without being returned.
+                with self._driver.loop.scope(shield=True):
+                    value = await run(self._driver, getter.take(items))
+                if value is not None:
+                    return value

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable
-from contextlib import suppress
 from typing import Final
 
 from attrs import define, evolve, field, frozen
@@ -43,7 +42,7 @@ from coord.client.requests import RangeOptions
 from coord.client.responses import RangeResponse, ranges_of
 from coord.client.steps import AwaitChange, Steps
 from coord.client.txn import Operation, create_revision, mod_revision
-from coord.errors import Compacted
+from coord.errors import Compacted, Kind, ResourceExhausted
 from coord.types import KeyValue, prefix_end
 
 _LOOK_AGAIN_S: Final = 10.0
@@ -57,6 +56,8 @@ _COUNTED_S: Final = 1.0
 """With more than `_CLAIMS_LISTED` claimed items, their keys are listed only once in this many seconds. In between they
 are only counted, unless the numbers of held items and of owner keys differ. Counting alone is not enough: an owner key
 left by a copy or a revert can make the numbers match, and hide an item whose worker has gone."""
+_LOADED_MAX: Final = 16
+"""Items with a record take three operations each to read, and a transaction has a limit on its operations."""
 _RECORDS_READ: Final = 8
 _REPAIRS_MAX: Final = 16
 
@@ -104,10 +105,15 @@ def read_head(
     """Read the front of the queue, and return up to `count` items that are due and that no worker holds."""
     passed: set[bytes] = set()
     while True:
-        with suppress(Compacted):
-            head = yield from _Search(state, prefix, ask, count, may_take, passed).run()
-            if head is not None:
+        try:
+            if (head := (yield from _Search(state, prefix, ask, count, may_take, passed).run())) is not None:
                 return head
+        except Compacted:
+            continue
+        except ResourceExhausted as error:
+            if count == 1 or error.kind != Kind.ANSWER_TOO_LARGE:
+                raise
+            count = 1
 
 
 @define
@@ -123,6 +129,10 @@ class _Search:
     _revision: int = 0
     _wait_s: float = math.inf
     _repairs: list[Operation] = field(factory=list)
+
+    @property
+    def _loaded(self) -> int:
+        return min(self.count, _LOADED_MAX)
 
     def run(self) -> Steps[Head | None]:
         """Search once for the first free items. Return None if the result is inconclusive, and needs another search."""
@@ -148,11 +158,11 @@ class _Search:
         returned = returned_of(prefix, held, owners)
         self._repairs += [_remove(kv) for kv in owners.kvs if not kv.lease]
         self._repairs += [_remove(kv) for kv in held_records.kvs if id_of(kv) not in held_ids]
-        found = self._unpassed(returned, prefix + HELD_ITEM)[:1]
+        found = self._unpassed(returned, prefix + HELD_ITEM)
         if not found and (delayed.count or records.kvs):
             found = yield from self._among_delayed(records, waiting, limit)
         if found or passed_before:
-            items = yield from self._load((found or self._unpassed(waiting, prefix))[: self.count])
+            items = yield from self._load((found or self._unpassed(waiting, prefix))[: self._loaded])
         else:
             items = [Stored(kv, record_of(id_of(kv))) for kv in self._unpassed(waiting, prefix)]
         # S51: skip items that a worker is still processing. A revert or an import may have put such an item back among
@@ -186,7 +196,7 @@ class _Search:
         oldest = self._unpassed(waiting, prefix)
         if oldest and (put_s := put_time_s(id_of(oldest[0]))) is not None:
             due = [kv for kv in due if not _stands_behind(kv, put_s, now_s)]
-        due = due[: self.count + _RECORDS_READ]
+        due = due[: self._loaded + _RECORDS_READ]
         # The ids of delayed items start with `ffff` and encode when they are due. Also look in that id range for items
         # that are not really delayed: a random id from release 0.4 can start with `ffff` too, and a wrong clock can
         # produce any due time.

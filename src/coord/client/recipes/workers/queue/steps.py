@@ -5,21 +5,31 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
+from attrs import define, field
+
 from coord.client import op, requests, txn
 from coord.client.core.retry import is_outage
 from coord.client.default_fence import Fencing
 from coord.client.layout.queue_keys import ERROR_BYTES_MAX, Record, delete_with_record, is_unused, put_with_record
 from coord.client.recipes.outages import PAUSE_S, read_with_retry
 from coord.client.recipes.workers.queue.head import read_head
+from coord.client.recipes.workers.queue.offer import CANDIDATES_MAX, first_of, position_in
 from coord.client.recipes.workers.queue.state import Ask, QueueState
 from coord.client.steps import Pause, Steps, ask_once, call
 from coord.client.txn import Operation, mod_revision
-from coord.errors import ConnectionFailed, DeadlineExceeded, FenceLost, OutcomeUnknown, ResourceExhausted, Unavailable
+from coord.errors import (
+    ConnectionFailed,
+    DeadlineExceeded,
+    FenceLost,
+    InvalidArgument,
+    OutcomeUnknown,
+    ResourceExhausted,
+    Unavailable,
+)
 from coord.types import KeyValue
 
-_READ_LIMIT: Final = 8
-"""`get` reads this many items at a time, so that it has alternatives if other consumers take the first ones."""
 _PADDED_FROM_BYTES: Final = 2048
+_BACKOFF_S_MAX: Final = 0.1
 
 
 def put(state: QueueState, prefix: bytes, value: bytes, delay_s: float, fencing: Fencing) -> Steps[None]:
@@ -54,49 +64,74 @@ def _padding(key: bytes, value: bytes) -> list[Operation]:
     return [op.txn(when=[txn.value(key) == bytes(2 * ERROR_BYTES_MAX + 6 * len(key) + 400)])]
 
 
-def first_items(state: QueueState, prefix: bytes, *, tries_once: bool = False) -> Steps[list[KeyValue]]:
-    """Wait until the queue has available items, and return the first few in queue order.
+@define(eq=False)
+class Getter:
+    """One call of `get`, which alternates between `find` and `take` until it has an item.
 
-    With `tries_once`, return an empty list instead of waiting, and raise in an outage.
+    They are separate steps, because only `find` is safe to cancel.
     """
-    ask: Ask = ask_once if tries_once else read_with_retry
-    yield from state.declare(prefix, ask)
-    while True:
-        head = yield from read_head(state, prefix, ask, _READ_LIMIT)
-        if head.items:
-            return [item.kv for item in head.items]
-        if head.repairs:
-            try:
-                yield from call(requests.txn([], head.repairs, []))
-            except (Unavailable, OutcomeUnknown, DeadlineExceeded, ConnectionFailed, ResourceExhausted):
-                if tries_once:
-                    raise
-                yield Pause(PAUSE_S)
-        elif tries_once:
-            return []
-        else:
-            yield head.change
 
+    state: QueueState
+    prefix: bytes
+    _backoff_s: float = field(default=0.0, init=False)
+    """The longest random pause before a read. It grows while other workers take every item that this call finds. They
+    are keeping up with the queue then, and more tries would only load the cluster."""
 
-def take(prefix: bytes, item: KeyValue, is_late: Callable[[], bool] = bool) -> Steps[bool | None]:
-    """Delete `item` from the queue, and return True, or False if somebody else took it.
+    def find(self, *, tries_once: bool = False) -> Steps[list[KeyValue]]:
+        """Wait until the queue has available items, and return the first few in queue order.
 
-    Return None if the cluster could not process the request, so that the item is presumably still first, but raise
-    that error if `is_late` says that the caller's time is up. Raises `OutcomeUnknown` if this call may have taken the
-    item.
-    """
-    # Do not ask for the deleted value, which is already known. That keeps the response small enough for the cluster to
-    # store it, and replay it if the request is retried.
-    is_same = mod_revision(item.key) == item.mod_revision
-    try:
-        reply = yield from call(requests.txn([is_same], delete_with_record(prefix, item.key), []))
-    except (Unavailable, DeadlineExceeded, ConnectionFailed):
-        if is_late():
-            raise
-        return None
-    except ResourceExhausted as error:
-        if is_late() or not is_outage(error):
-            raise
-        yield Pause(PAUSE_S)
-        return None
-    return reply.answer.succeeded
+        With `tries_once`, return an empty list instead of waiting, and raise in an outage.
+        """
+        state = self.state
+        ask: Ask = ask_once if tries_once else read_with_retry
+        yield from state.declare(self.prefix, ask)
+        while True:
+            if self._backoff_s and not tries_once:
+                yield Pause(state.random.uniform(0, self._backoff_s))
+            head = yield from read_head(state, self.prefix, ask, state.candidates.count(self.prefix))
+            if head.items:
+                return [item.kv for item in head.items]
+            if head.repairs:
+                try:
+                    yield from call(requests.txn([], head.repairs, []))
+                except (Unavailable, OutcomeUnknown, DeadlineExceeded, ConnectionFailed, ResourceExhausted):
+                    if tries_once:
+                        raise
+                    yield Pause(PAUSE_S)
+            elif tries_once:
+                return []
+            else:
+                yield head.change
+
+    def take(self, items: list[KeyValue], is_late: Callable[[], bool] = bool) -> Steps[bytes | None]:
+        """Delete the first of `items` that is still in the queue, and return its value, or None if others took all.
+
+        Also return None if the cluster could not process the request, but raise that error if `is_late` says that the
+        caller's time is up. Raises `OutcomeUnknown` if this call may have taken an item.
+        """
+        prefix = self.prefix
+        candidates = self.state.candidates
+        # S18: do not ask for the deleted value, which is already known. That keeps the response small enough for the
+        # cluster to store it, and replay it if the request is retried.
+        takes = [([mod_revision(kv.key) == kv.mod_revision], delete_with_record(prefix, kv.key)) for kv in items]
+        began_at = self.state.clock()
+        try:
+            position = position_in((yield from ask_once(first_of(takes))))
+        except (Unavailable, DeadlineExceeded, ConnectionFailed):
+            if is_late():
+                raise
+            return None
+        except ResourceExhausted as error:
+            if is_late() or not is_outage(error):
+                raise
+            yield Pause(PAUSE_S)
+            return None
+        except InvalidArgument as error:
+            if not candidates.shrinks_after(prefix, len(items), error):
+                raise
+            return None
+        # A longer offer is the quicker cure for a miss, so pause only if this one could not have been longer.
+        if position is None and (len(items) < candidates.count(prefix) or len(items) == CANDIDATES_MAX):
+            self._backoff_s = min(2 * self._backoff_s + 4 * (self.state.clock() - began_at), _BACKOFF_S_MAX)
+        candidates.note_answer(prefix, len(items), position)
+        return None if position is None else items[position].value

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from contextlib import AbstractContextManager, suppress
-from functools import partial
 from typing import Literal
 
 from coord.client.clock import ends_at
@@ -162,15 +161,11 @@ class BlockingQueue:
 
     def _take_first(self, until: float) -> bytes | None:
         """Take an item and return it, or return None if the queue has none at `until`."""
-        while items := wait_then_ask(self._driver, partial(steps.first_items, self._state, self._prefix), until):
-            for item in items:
-                # The deadline does not limit the delete. Without its response, the item could be removed from the
-                # queue and never returned.
-                is_taken = run_steps(self._driver, steps.take(self._prefix, item, lambda: self._driver.now() >= until))
-                if is_taken:
-                    return item.value
-                if is_taken is None:
-                    # The cluster could not process the delete that takes this item, so the item is presumably still
-                    # first in the queue. Read the queue again instead of skipping ahead to the next item.
-                    break
+        getter = steps.Getter(self._state, self._prefix)
+        while items := wait_then_ask(self._driver, getter.find, until):
+            # The deadline does not limit the delete. Without its response, the item could be removed from the queue and
+            # never returned.
+            value = run_steps(self._driver, getter.take(items, lambda: self._driver.now() >= until))
+            if value is not None:
+                return value
         return None

@@ -1,0 +1,467 @@
+"""An item costs about the same however many workers want it, and no claim is left waiting beside a free item."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from typing import Any
+
+import pytest
+import trio
+
+from coord.client.client import Client
+from coord.client.recipes.session.aio import Session
+from coord.client.recipes.workers.queue import shared_search
+from coord.client.recipes.workers.queue.aio import Item
+from coord.client.steps import AwaitWake
+from coord.codec import encode
+from coord.errors import InvalidArgument, LockLost, PermissionDenied, answer_too_large, too_many_ops
+from coord.protocol.ops import Method, Op
+from tests.client.recipes.async_rig import run_scenario
+from tests.client.recipes.machine_node import MachineNode
+from tests.client.trio_fakes import Network, run_until_idle
+
+ROUND_TRIP_S = 0.02
+
+
+def fill(node: MachineNode, count: int, size: int = 0, name: bytes = b"q") -> list[bytes]:
+    values = [(b"%d" % number).ljust(size) for number in range(count)]
+    for value in values:
+        node.guarded(None, Op.PUT, [b"%s/%016x" % (name, node.revision), value])
+    return values
+
+
+async def slow_down(network: Network, opened: list[Client]) -> None:
+    for client in opened:
+        await client.queue("other").put(b"")
+    for _, wire in network.wires:
+        wire.client.delay_s = wire.server.delay_s = ROUND_TRIP_S / 2
+
+
+class Traffic:
+    """Counts the transactions that a node gets from now on. `before_read` may refuse a read."""
+
+    def __init__(self, node: MachineNode) -> None:
+        self.writes = 0
+        self.read_bytes: list[int] = []
+        self.before_read: Callable[[], object] = bool
+        ask = node.ask
+        guarded = node.guarded
+
+        def counted_ask(method: int, arguments: list[Any]) -> Any:
+            if method != Method.TXN:
+                return ask(method, arguments)
+            self.before_read()
+            answer = ask(method, arguments)
+            self.read_bytes.append(len(encode(answer)))
+            return answer
+
+        def counted_write(guard: Any, op: int, arguments: Any) -> Any:
+            self.writes += op == Op.TXN
+            return guarded(guard, op, arguments)
+
+        node.ask = counted_ask  # type: ignore[method-assign]
+        node.guarded = counted_write  # type: ignore[method-assign]
+
+    @property
+    def total(self) -> int:
+        return self.writes + len(self.read_bytes)
+
+
+async def until(condition: Callable[[], object], within_s: float = 5) -> None:
+    with trio.fail_after(within_s):
+        while not condition():  # noqa: ASYNC110
+            await trio.sleep(ROUND_TRIP_S)
+
+
+async def keep_getting(client: Client, got: list[bytes]) -> None:
+    queue = client.queue("q")
+    while True:
+        got.append(await queue.get())
+
+
+async def hold(client: Client, session: Session, held: list[Item], **options: Any) -> None:
+    async with client.queue("q").claim(session, **options) as item:
+        held.append(item)
+        await trio.sleep_forever()
+
+
+def with_a_session(scenario: Callable[..., Awaitable[None]]) -> None:
+    """Run `scenario(node, client, session, nursery)` on a slow link."""
+
+    async def main(node: MachineNode, network: Network, opened: list[Client]) -> None:
+        await slow_down(network, opened)
+        async with opened[0].session(600) as session, trio.open_nursery() as nursery:
+            await scenario(node, opened[0], session, nursery)
+            nursery.cancel_scope.cancel()
+
+    run_scenario(main)
+
+
+# -- get
+
+
+@pytest.mark.slow
+def test_forty_workers_get_a_backlog_with_few_requests() -> None:
+    async def scenario(node: MachineNode, network: Network, opened: list[Client]) -> None:
+        await slow_down(network, opened)
+        values = fill(node, 240)
+        traffic = Traffic(node)
+        got: list[bytes] = []
+        async with trio.open_nursery() as nursery:
+            for client in opened:
+                nursery.start_soon(keep_getting, client, got)
+            await until(lambda: len(got) >= len(values))
+            nursery.cancel_scope.cancel()
+        assert sorted(got) == sorted(values)
+        assert traffic.total < 6 * len(values)
+
+    run_scenario(scenario, 40)
+
+
+def test_a_lone_get_downloads_only_its_item_even_after_a_race_for_another_queue() -> None:
+    async def scenario(node: MachineNode, network: Network, opened: list[Client]) -> None:
+        await slow_down(network, opened)
+        fill(node, 20)
+        large = fill(node, 4, 100_000, b"large")
+        async with trio.open_nursery() as nursery:
+            for client in opened:
+                nursery.start_soon(client.queue("q").get)
+        traffic = Traffic(node)
+        assert [await client.queue("large").get() for client in opened] == large
+        assert sum(traffic.read_bytes) < 1.01 * 400_000
+
+    run_scenario(scenario, 4)
+
+
+def test_a_get_that_has_lost_its_rivals_reads_less_and_less() -> None:
+    async def scenario(node: MachineNode, network: Network, opened: list[Client]) -> None:
+        queue = opened[0].queue("q")
+        values = fill(node, 8, 10_000)
+        queue._state.candidates.note_answer(b"q/", 1, None)
+        traffic = Traffic(node)
+        assert [await queue.get() for _ in range(5)] == values[:5]
+        assert [size // 10_000 for size in traffic.read_bytes] == [4, 3, 2, 1, 1]
+
+    run_scenario(scenario)
+
+
+@pytest.mark.slow
+def test_idle_workers_that_keep_losing_stop_writing_and_still_get_a_lone_item_soon() -> None:
+    async def scenario(node: MachineNode, network: Network, opened: list[Client]) -> None:
+        await slow_down(network, opened[1:])
+        got: list[bytes] = []
+        async with trio.open_nursery() as nursery:
+            for client in opened[1:]:
+                nursery.start_soon(keep_getting, client, got)
+
+            async def put(count: int) -> None:
+                for _ in range(count):
+                    await trio.sleep(1)
+                    fill(node, 1)
+                    before = len(got)
+                    await until(lambda: len(got) > before, 0.2)  # noqa: B023
+
+            await put(6)
+            traffic = Traffic(node)
+            await put(10)
+            nursery.cancel_scope.cancel()
+        assert traffic.writes < 10 * 5
+
+    run_scenario(scenario, 11)
+
+
+def test_a_get_offers_fewer_items_if_the_node_allows_few_operations() -> None:
+    async def scenario(node: MachineNode, network: Network, opened: list[Client]) -> None:
+        queue = opened[0].queue("q")
+        values = fill(node, 4)
+        await queue.put(b"last")
+        refusals = [too_many_ops()]
+        guarded = node.guarded
+
+        def refusing(*write: Any) -> Any:
+            if refusals:
+                raise refusals.pop()
+            return guarded(*write)
+
+        node.guarded = refusing  # type: ignore[assignment]
+        queue._state.candidates.note_answer(b"q/", 1, None)
+        assert await queue.get() == values[0]
+        assert queue._state.candidates.count(b"q/") == 1
+        refusals.append(too_many_ops())
+        with pytest.raises(InvalidArgument):
+            await queue.get()
+
+    run_scenario(scenario)
+
+
+def test_items_that_do_not_fit_into_one_answer_are_read_one_by_one() -> None:
+    async def scenario(node: MachineNode, network: Network, opened: list[Client]) -> None:
+        queue = opened[0].queue("q")
+        values = fill(node, 4, 1000)
+        queue._state.candidates.note_answer(b"q/", 1, None)
+        traffic = Traffic(node)
+        refusals = [answer_too_large()]
+
+        def refuse() -> None:
+            if refusals:
+                raise refusals.pop()
+
+        traffic.before_read = refuse
+        assert await queue.get() == values[0]
+        assert [size // 1000 for size in traffic.read_bytes] == [1]
+        refusals.append(answer_too_large())
+        with pytest.raises(type(refusals[0])):
+            await queue.get()
+
+    run_scenario(scenario)
+
+
+# -- claims
+
+
+def supervise(supervisors: int, concurrency: int, items: int) -> tuple[float, float]:
+    """Return the transactions per item, and the virtual seconds for all items."""
+    costs = []
+
+    async def scenario(node: MachineNode, network: Network, opened: list[Client]) -> None:
+        await slow_down(network, opened)
+        values = fill(node, items)
+        done: list[bytes] = []
+
+        async def work(item: Item) -> None:
+            await trio.sleep(0.05)
+            done.append(item.value)
+
+        traffic = Traffic(node)
+        began = trio.current_time()
+        async with trio.open_nursery() as nursery:
+            for client in opened:
+                supervisor = client.supervisor(ttl=600)
+                supervisor.queue("q", work, concurrency=concurrency)
+                nursery.start_soon(supervisor.run)
+            await until(lambda: len(done) >= items)
+            costs.append((traffic.total / items, trio.current_time() - began))
+            nursery.cancel_scope.cancel()
+        assert sorted(done) == sorted(values)
+
+    run_scenario(scenario, supervisors)
+    return costs[0]
+
+
+@pytest.mark.slow
+def test_more_concurrency_costs_no_more_and_is_faster_on_a_slow_link() -> None:
+    few, few_s = supervise(1, 30, 200)
+    many, many_s = supervise(1, 1000, 200)
+    assert max(few, many) < 2.3
+    assert many_s < few_s / 2
+
+
+@pytest.mark.slow
+def test_several_supervisors_waste_few_writes() -> None:
+    assert supervise(4, 100, 300)[0] < 3.5
+
+
+def test_claims_that_begin_at_once_get_the_items_in_order_and_waste_no_write() -> None:
+    async def scenario(node: MachineNode, client: Client, session: Session, nursery: trio.Nursery) -> None:
+        values = fill(node, 101)
+        held: list[Item] = []
+        await nursery.start(started_holding, client, session, held)
+        traffic = Traffic(node)
+        for _ in range(100):
+            nursery.start_soon(hold, client, session, held)
+        await until(lambda: len(held) == 101)
+        assert [item.value for item in sorted(held, key=lambda item: item.fence)] == values
+        assert traffic.writes == 100
+        assert len(traffic.read_bytes) < 10
+
+    with_a_session(scenario)
+
+
+async def started_holding(client: Client, session: Session, held: list[Item], task_status: Any) -> None:
+    async with client.queue("q").claim(session) as item:
+        held.append(item)
+        task_status.started()
+        await trio.sleep_forever()
+
+
+def test_items_that_were_handed_back_are_found_many_at_a_time() -> None:
+    async def scenario(node: MachineNode, client: Client, session: Session, nursery: trio.Nursery) -> None:
+        fill(node, 60)
+        for _ in range(2):
+            held: list[Item] = []
+            traffic = Traffic(node)
+            async with trio.open_nursery() as holders:
+                for _ in range(60):
+                    holders.start_soon(hold, client, session, held)
+                await until(lambda: len(held) == 60)  # noqa: B023
+                holders.cancel_scope.cancel()
+        assert len(traffic.read_bytes) < 30
+        assert {item.attempt for item in held} == {1}
+
+    with_a_session(scenario)
+
+
+def test_a_shared_read_takes_fewer_items_if_they_are_large(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(shared_search, "_READ_BYTES", 35_000)
+
+    async def scenario(node: MachineNode, client: Client, session: Session, nursery: trio.Nursery) -> None:
+        fill(node, 21, 10_000)
+        held: list[Item] = []
+        await nursery.start(started_holding, client, session, held)
+        traffic = Traffic(node)
+        for _ in range(20):
+            nursery.start_soon(hold, client, session, held)
+        await until(lambda: len(held) == 21)
+        assert max(traffic.read_bytes) // 10_000 == 4
+
+    with_a_session(scenario)
+
+
+def test_the_idle_claims_of_a_client_take_one_place_in_line_and_all_wake_for_a_burst() -> None:
+    async def scenario(node: MachineNode, client: Client, session: Session, nursery: trio.Nursery) -> None:
+        held: list[Item] = []
+        for _ in range(41):
+            nursery.start_soon(hold, client, session, held)
+        await trio.sleep(1)
+        traffic = Traffic(node)
+        await trio.sleep(30)
+        assert (traffic.total, len(node.keys_below(b"q/waiting/"))) == (0, 1)
+        fill(node, 40)
+        await until(lambda: len(held) == 40, 10 * ROUND_TRIP_S)
+        await trio.sleep(1)
+        fill(node, 1)
+        await until(lambda: len(held) == 41)
+
+    with_a_session(scenario)
+
+
+def test_a_dead_worker_in_the_line_delays_no_new_claim() -> None:
+    async def scenario(node: MachineNode, client: Client, session: Session, nursery: trio.Nursery) -> None:
+        node.guarded(None, Op.LEASE_GRANT, [600, 7])
+        node.guarded(None, Op.PUT, [b"q/waiting/worker-7-1", b"", 7, False, False, False])
+        held: list[Item] = []
+        nursery.start_soon(hold, client, session, held)
+        await trio.sleep(1)
+        fill(node, 1)
+        nursery.start_soon(hold, client, session, held)
+        await until(lambda: held, 0.1)
+
+    with_a_session(scenario)
+
+
+def test_a_single_try_waits_for_no_other_search() -> None:
+    async def scenario(node: MachineNode, client: Client, session: Session, nursery: trio.Nursery) -> None:
+        queue = client.queue("q")
+        await queue.put(b"a")
+        held: list[Item] = []
+        search = queue._state.search_of(b"q/")
+        stuck = search.find(object(), lambda _: (yield), lambda: 1)  # type: ignore[arg-type, misc]
+        next(stuck)
+        nursery.start_soon(hold, client, session, held)
+        await trio.sleep(1)
+        assert not held
+        began = trio.current_time()
+        async with queue.claim(session, wait=0) as item:
+            assert (item.value, trio.current_time() - began) == (b"a", pytest.approx(2 * ROUND_TRIP_S))
+
+    with_a_session(scenario)
+
+
+@pytest.mark.parametrize("has_backlog", [True, False])
+@pytest.mark.parametrize("cancelled", [1, 2])
+@pytest.mark.parametrize("trips", [0.5, 1.5, 2.5, 3.5, 20])
+def test_claims_that_are_cancelled_leave_the_search_to_the_others(
+    trips: float, cancelled: int, has_backlog: bool
+) -> None:
+    async def scenario(node: MachineNode, client: Client, session: Session, nursery: trio.Nursery) -> None:
+        await client.queue("q").put(b"")
+        await client.queue("q").get()
+        fill(node, 2 * has_backlog)
+        held: list[Item] = []
+        async with trio.open_nursery() as first:
+            for _ in range(cancelled):
+                first.start_soon(hold, client, session, [])
+            await run_until_idle()
+            for _ in range(2):
+                nursery.start_soon(hold, client, session, held)
+            await trio.sleep(trips * ROUND_TRIP_S)
+            first.cancel_scope.cancel()
+        await trio.sleep(1)
+        fill(node, 2 * (not has_backlog))
+        await until(lambda: len(held) == 2, 1)
+
+    with_a_session(scenario)
+
+
+def test_a_claim_that_is_cancelled_as_it_wakes_leaves_its_item_to_the_next() -> None:
+    async def scenario(node: MachineNode, client: Client, session: Session, nursery: trio.Nursery) -> None:
+        queue = client.queue("q")
+        held: list[Item] = []
+        nursery.start_soon(hold, client, session, held)
+        await trio.sleep(1)
+        nursery.start_soon(hold, client, session, held)
+        await trio.sleep(1)
+        # This search stands for a claim whose task is woken, and then cancelled before it runs.
+        search = queue._state.search_of(b"q/")
+        search._waiting[claim := object()] = AwaitWake()
+        nursery.start_soon(hold, client, session, held)
+        await trio.sleep(1)
+        values = fill(node, 3)
+        await trio.sleep(1)
+        assert len(held) == 2
+        search.finish(claim)
+        await until(lambda: len(held) == 3)
+        assert [item.value for item in held] == values
+
+    with_a_session(scenario)
+
+
+def test_each_claim_gets_the_error_of_a_search_that_is_refused() -> None:
+    async def scenario(node: MachineNode, client: Client, session: Session, nursery: trio.Nursery) -> None:
+        def refuse() -> None:
+            raise PermissionDenied("etcdserver: permission denied")
+
+        async def claim() -> None:
+            with pytest.raises(PermissionDenied):
+                await hold(client, session, [])
+
+        await client.queue("q").put(b"")
+        Traffic(node).before_read = refuse
+        async with trio.open_nursery() as claims:
+            for _ in range(3):
+                claims.start_soon(claim)
+
+    with_a_session(scenario)
+
+
+def test_a_claim_that_began_by_waiting_for_another_is_cancelled_when_it_is_lost() -> None:
+    async def scenario(node: MachineNode, client: Client, session: Session, nursery: trio.Nursery) -> None:
+        for _ in range(2):
+            await client.queue("q").put(b"")
+        held: list[Item] = []
+
+        async def lose() -> None:
+            with suppress(LockLost):
+                await hold(client, session, held)
+
+        with trio.fail_after(5):
+            async with trio.open_nursery() as claims:
+                claims.start_soon(lose)
+                claims.start_soon(lose)
+                await until(lambda: len(held) == 2)
+                await client.delete("q/held/owner-", prefix=True)
+
+    with_a_session(scenario)
+
+
+def test_a_forked_child_has_a_search_of_its_own(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def scenario(node: MachineNode, network: Network, opened: list[Client]) -> None:
+        state = opened[0].queue("q")._state
+        search = state.search_of(b"q/")
+        assert state.search_of(b"q/") is search is not state.search_of(b"other/")
+        with monkeypatch.context() as patch:
+            patch.setattr("coord.runtime.forks.count", lambda: 7)
+            assert state.search_of(b"q/") is not search
+
+    run_scenario(scenario)
