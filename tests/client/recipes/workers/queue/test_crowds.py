@@ -13,6 +13,8 @@ from coord.client.client import Client
 from coord.client.recipes.session.aio import Session
 from coord.client.recipes.workers.queue import shared_search
 from coord.client.recipes.workers.queue.aio import Item
+from coord.client.recipes.workers.queue.offer import Candidates
+from coord.client.recipes.workers.queue.shared_search import search_of
 from coord.client.steps import AwaitWake
 from coord.codec import encode
 from coord.errors import InvalidArgument, LockLost, PermissionDenied, answer_too_large, too_many_ops
@@ -132,6 +134,15 @@ def test_a_lone_get_downloads_only_its_item_even_after_a_race_for_another_queue(
         assert sum(traffic.read_bytes) < 1.01 * 400_000
 
     run_scenario(scenario, 4)
+
+
+def test_a_client_remembers_the_races_of_many_queues_but_not_of_all() -> None:
+    candidates = Candidates()
+    counts = []
+    for number in range(2000):
+        candidates.note_answer(b"%d/" % number, 1, None)
+        counts.append(candidates.count(b"0/"))
+    assert (counts[1000], counts[-1]) == (4, 1)
 
 
 def test_a_get_that_has_lost_its_rivals_reads_less_and_less() -> None:
@@ -355,7 +366,7 @@ def test_a_single_try_waits_for_no_other_search() -> None:
         queue = client.queue("q")
         await queue.put(b"a")
         held: list[Item] = []
-        search = queue._state.search_of(b"q/")
+        search = search_of(queue._state, b"q/")
         stuck = search.find(object(), lambda _: (yield), lambda: 1)  # type: ignore[arg-type, misc]
         next(stuck)
         nursery.start_soon(hold, client, session, held)
@@ -403,7 +414,7 @@ def test_a_claim_that_is_cancelled_as_it_wakes_leaves_its_item_to_the_next() -> 
         nursery.start_soon(hold, client, session, held)
         await trio.sleep(1)
         # This search stands for a claim whose task is woken, and then cancelled before it runs.
-        search = queue._state.search_of(b"q/")
+        search = search_of(queue._state, b"q/")
         search._waiting[claim := object()] = AwaitWake()
         nursery.start_soon(hold, client, session, held)
         await trio.sleep(1)
@@ -458,10 +469,10 @@ def test_a_claim_that_began_by_waiting_for_another_is_cancelled_when_it_is_lost(
 def test_a_forked_child_has_a_search_of_its_own(monkeypatch: pytest.MonkeyPatch) -> None:
     async def scenario(node: MachineNode, network: Network, opened: list[Client]) -> None:
         state = opened[0].queue("q")._state
-        search = state.search_of(b"q/")
-        assert state.search_of(b"q/") is search is not state.search_of(b"other/")
+        search = search_of(state, b"q/")
+        assert search_of(state, b"q/") is search is not search_of(state, b"other/")
         with monkeypatch.context() as patch:
             patch.setattr("coord.runtime.forks.count", lambda: 7)
-            assert state.search_of(b"q/") is not search
+            assert search_of(state, b"q/") is not search
 
     run_scenario(scenario)

@@ -11,15 +11,15 @@ from __future__ import annotations
 
 from collections import OrderedDict, deque
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from attrs import define, evolve, field
 
+from coord.client.recipes.workers.queue.head import Head, Stored
+from coord.client.recipes.workers.queue.state import QueueState
 from coord.client.steps import AwaitWake, Steps
-
-if TYPE_CHECKING:
-    from coord.client.recipes.workers.queue.head import Head, Stored
-    from coord.types import KeyValue
+from coord.runtime import forks
+from coord.types import KeyValue
 
 _READ_ITEMS_MAX: Final = 64
 _READ_BYTES: Final = 4 * 1024 * 1024
@@ -115,3 +115,10 @@ class SharedSearch:
         if self._needs_read and self._reader is None and self._waiting:
             self._reader, step = next(iter(self._waiting.items()))
             step.wake()
+
+
+def search_of(state: QueueState, prefix: bytes) -> SharedSearch:
+    """Return the search that a client's claims on a queue share. It lasts as long as a claim refers to it."""
+    # S21: a forked child must not wait for its parent's claims, which never run in the child.
+    search: SharedSearch = state.searches.setdefault((prefix, forks.count()), SharedSearch())
+    return search
