@@ -21,8 +21,8 @@ def pair(key):
 class Store:
     """Stands for a client, and counts what it reads."""
 
-    def __init__(self, page_error=None, gets_max=128):
-        self.page_error, self.gets_max = page_error, gets_max
+    def __init__(self, page_error=None, gets_max=128, gets_error=ResourceExhausted):
+        self.page_error, self.gets_max, self.gets_error = page_error, gets_max, gets_error
         self.stored = set(STORED)
         self.pages = self.paged = self.gets = 0
 
@@ -37,7 +37,7 @@ class Store:
 
     def txn(self, then):
         if len(then) > self.gets_max:
-            raise ResourceExhausted("too large")
+            raise self.gets_error("too large")
         self.gets += len(then)
         asked = [get.arguments[0] for get in then]
         return SimpleNamespace(responses=[SimpleNamespace(kvs=[pair(key)] * (key in self.stored)) for key in asked])
@@ -94,10 +94,11 @@ def test_a_refused_range_is_not_asked_for_again(error):
     assert (store.pages, store.gets) == (1, 5000)
 
 
-def test_values_that_are_too_large_for_one_answer_are_read_singly():
-    read(Store(gets_max=1), STORED[:40])
-    with pytest.raises(ResourceExhausted):
-        read(Store(gets_max=0), STORED[:40])
+@pytest.mark.parametrize("error", [ResourceExhausted, DeadlineExceeded])
+def test_values_that_are_too_large_for_one_answer_are_read_singly(error):
+    read(Store(gets_max=1, gets_error=error), STORED[:40])
+    with pytest.raises(error):
+        read(Store(gets_max=0, gets_error=error), STORED[:40])
 
 
 @pytest.mark.parametrize(("existing", "gets"), [(None, 3), ({STORED[0], STORED[1]}, 2)])

@@ -10,10 +10,8 @@ from typing import Any, cast
 
 import pytest
 
-from coord.client.responses import RangeResponse
-from coord.errors import DeadlineExceeded, ResourceExhausted, answer_too_large
+from coord.errors import ResourceExhausted
 from coord.limits import MIB
-from coord.tools.importer.keys import _current
 from coord.tools.mirror.json_client import PAGE_KEYS_MAX, MirrorError, PageSize, _body
 from simulators.fuzz.mirror import InMemory, try_compactions, try_pages
 
@@ -68,15 +66,3 @@ def test_an_answer_is_read_only_up_to_its_limit_and_only_whole() -> None:
         assert body.tell() < 4 * MIB
     with answer(3, io.BytesIO(b"{}")) as response, pytest.raises(IncompleteRead):
         _body(response, MIB)
-
-
-@pytest.mark.parametrize("error", [answer_too_large(), DeadlineExceeded("late")])
-def test_an_import_reads_present_values_one_by_one_if_several_do_not_come(error: Exception) -> None:
-    def txn(then: list[Any]) -> Any:
-        if len(then) > 1:
-            raise error
-        pair = SimpleNamespace(key=then[0].arguments[0])
-        return SimpleNamespace(responses=[RangeResponse(cast(Any, None), cast(Any, [pair]), False, 1)])
-
-    keys = [b"%d" % number for number in range(40)]
-    assert list(_current(cast(Any, SimpleNamespace(txn=txn)), keys)) == keys
