@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Awaitable, Callable
+from typing import Any
 
 import pytest
 import trio
@@ -81,6 +82,29 @@ def test_a_transaction_reads_as_it_is_written() -> None:
             network.nodes[ONE].frames.clear()
             await client.txn(when=[coord.mod_revision("a") > 1, coord.lease_of("a") == 0], then=[coord.op.get("a")])
             assert network.nodes[ONE].frames == [("requests", 1)]
+
+    run(test)
+
+
+@pytest.mark.parametrize(
+    ("innermost", "message"),
+    [
+        (coord.op.get("a", serializable=True), "requests"),
+        (coord.op.put("a", b""), "writes"),
+        (coord.op.delete("a"), "writes"),
+    ],
+)
+@pytest.mark.parametrize("branch", ["then", "orelse"])
+def test_a_nested_transaction_is_a_write_only_if_it_can_change_a_key(innermost: Any, message: str, branch: str) -> None:
+    async def test(nursery: trio.Nursery) -> None:
+        network = a_network(nursery, ONE)
+        async with a_client(network) as client:
+            await client.put("a", b"1")
+            network.nodes[ONE].frames.clear()
+            nested = coord.op.txn(**{branch: [coord.op.txn(**{branch: [innermost]})]})
+            answer = await client.txn(then=[coord.op.get("a"), nested])
+            assert answer.responses[1].succeeded  # type: ignore[union-attr]
+            assert network.nodes[ONE].frames == [(message, 1)]
 
     run(test)
 
