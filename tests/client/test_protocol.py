@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from decimal import Decimal
+from functools import partial
 from typing import Any
 
 import pytest
@@ -43,6 +44,17 @@ def test_a_frame_that_no_node_would_take_is_not_made() -> None:
         protocol.writes_frame([(1, 1)], [(0, 1, None, (b"k", bytes(2_200_000)))])
     with pytest.raises(InvalidArgument, match="too large"):
         protocol.requests_frame([(1, 20, 1, (bytes(2_200_000),))])
+
+
+def test_a_frame_may_be_exactly_as_large_as_a_node_allows() -> None:
+    for build in (
+        partial(protocol.requests_frame, [(1, 20, 1, [b"k"])]),
+        partial(protocol.writes_frame, [(1, 1)], [(0, 1, None, (b"k", b"v"))]),
+    ):
+        frame = build()
+        assert build(bytes_max=len(frame)) == frame
+        with pytest.raises(InvalidArgument, match="too large"):
+            build(bytes_max=len(frame) - 1)
 
 
 def nested(levels: int) -> list[Any]:

@@ -215,6 +215,106 @@ def test_a_wide_and_quiet_range_in_a_busy_store_is_scanned(work, monkeypatch):
     assert work["decode_trusted"] < 20
 
 
+@pytest.fixture
+def wide(work, monkeypatch):
+    """A store whose range `k/` is too wide to keep, so that a search first reads backwards."""
+    monkeypatch.setattr(search, "WRITES_PAGE_KEYS", 320)
+    monkeypatch.setattr(search, "PAST_PAGE_ITEMS", 100)
+    monkeypatch.setattr(search, "_TRIAL_SHARE", 1 / 8)
+    rig = Rig()
+    put_all(rig, range(400))
+    return rig
+
+
+@pytest.mark.parametrize("end", [b"k0", b"\0"])
+def test_reading_backwards_finds_the_newest_writes_up_to_the_edges_of_the_range(end, wide, work):
+    randomness = random.Random(0)
+    keys = [b"k", b"k/", b"k0", *(b"k/%04d" % number for number in range(9))]
+    written = list(enumerate(randomness.choices(keys, k=80), wide.machine.revision + 1))
+    wide.entry(*([0, PUT, None, [key, b""]] for _, key in written))
+    expected = [(revision, key) for revision, key in written[::-1] if key not in (b"k", end)]
+    for limit in range(1, 30):
+        page = read(wide, Query(b"k/", end, limit=limit))
+        assert [(write.revision, write.keys[0].key) for write in page.writes] == expected[:limit]
+        assert page.older == expected[limit][0]
+    assert not work["stored_keys"]
+
+
+def test_reading_backwards_stops_at_the_oldest_revision_or_within_a_slice_of_a_full_page(wide, work):
+    assert len(read(wide, Query(b"k/", b"k0", wide.machine.revision - 20, limit=100)).writes) == 20
+    assert work.pop("decode_trusted") == 20
+    assert len(read(wide, Query(b"k/", b"k0", limit=64)).writes) == 64
+    assert work["decode_trusted"] <= 64 + slicing.SLICE_WORK
+
+
+def test_only_one_key_beyond_the_page_is_read(wide, work):
+    wide.txn([], [[PUT, [b"k/%04d" % number, b""]] for number in range(30)])
+    put_all(wide, range(100, 120))
+    newest = wide.machine.revision
+    for limit in range(1, 21):
+        work.clear()
+        page = read(wide, Query(b"k/", b"k0", limit=limit))
+        assert [write.revision for write in page.writes] == list(range(newest, newest - limit, -1))
+        assert work["positions_kept"] == limit + 1
+
+
+def test_reading_backwards_begins_with_the_newest_key_of_a_span(wide, work):
+    put_all(wide, range(6))
+    wide.entry(*[[0, PUT, None, [b"other", b""]]] * 7)
+    page = read(wide, Query(b"k/", b"k0", limit=1))
+    assert [write.keys[0].key for write in page.writes] == [b"k/0005"]
+    assert (page.older, work["positions_kept"]) == (page.writes[0].revision - 1, 2)
+
+
+def test_reading_backwards_goes_on_after_a_revision_that_fills_a_slice(wide):
+    wide.txn([], [[PUT, [b"k/%04d" % number, b""]] for number in range(30)])
+    assert [write.puts for write in read(wide, Query(b"k/", b"k0", limit=3)).writes] == [30, 1, 1]
+
+
+def test_reading_backwards_crosses_compacted_revisions_in_few_steps(wide, work):
+    put_all(wide, [0], others=1000)
+    wide.write(COMPACT, wide.machine.revision)
+    wide.compact_physically()
+    assert len(read(wide, Query(b"k/", b"k0", wide.machine.revision - 1001, limit=1)).writes) == 1
+    assert not work["stored_keys"]
+
+
+@pytest.mark.parametrize(
+    ("keys", "others", "value_bytes", "is_scanned"),
+    [(1, 30, 0, False), (5, 100, 0, False), (1, 100, 0, True), (1, 9, 10_240, True)],
+    ids=["many writes of one key", "few writes of many keys", "few writes", "large values between the writes"],
+)
+def test_reading_backwards_goes_on_while_it_is_cheaper_than_a_scan(keys, others, value_bytes, is_scanned, wide, work):
+    for _ in range(12):
+        wide.entry(*[[0, PUT, None, [b"other", bytes(value_bytes)]]] * others)
+        wide.txn([], [[PUT, [b"k/%04d" % number, b""]] for number in range(keys)])
+    page = read(wide, Query(b"k/", b"k0", limit=10))
+    assert (page.writes[0].revision, page.writes[0].puts) == (wide.machine.revision, keys)
+    assert bool(work["stored_keys"]) == is_scanned
+
+
+def test_a_range_that_outgrows_one_response_during_its_scan_is_not_kept(work, monkeypatch):
+    monkeypatch.setattr(search, "WRITES_PAGE_KEYS", 100)
+    rig = Rig()
+    put_all(rig, range(0, 200, 2))
+    steps = search.newest_writes(rig.machine, b"k/", b"k0")
+    next(steps)
+    put_all(rig, range(1, 200, 2))
+    assert decode(run(steps))[3]
+    assert not rig.machine.index.listings
+
+
+def test_keeping_the_keys_of_a_listing_works_in_slices(work, monkeypatch):
+    rig = Rig()
+    rig.txn([], [[PUT, [b"k/%04d" % number, b""]] for number in range(100)])
+    put_all(rig, [0] * 9)
+    rig.txn([], [[PUT, [b"k/%04d" % number, b""]] for number in range(100)])
+    with_keeping = len(list(search.newest_writes(rig.machine, b"k/", b"k0", 0, 0, 10)))
+    assert rig.machine.index.listings
+    monkeypatch.setattr(search, "PAST_PAGE_ITEMS", 11)
+    assert with_keeping - len(list(search.newest_writes(rig.machine, b"k/", b"k0", 0, 0, 10))) in (5, 6)
+
+
 def test_a_node_bounds_its_page_by_the_limit_and_by_the_size_of_keys(monkeypatch):
     rig = Rig()
     rig.apply(encode_version(3))

@@ -69,7 +69,7 @@ class _Search:
         scanned = 0
         while (keys := index.stored_keys(start, end, slice_keys())) and scanned < WRITES_PAGE_KEYS:
             written = index.written_around(keys, self.after, self.until)
-            self.candidates += [(-min(mod, self.until), key) for mod, key in written]
+            self.candidates += [(-mod, key) for mod, key in written]
             scanned += len(keys)
             start = keys[-1] + b"\0"
             if self.budget.should_yield(1 + (len(keys) >> 2)):
