@@ -107,6 +107,17 @@ def test_a_supervisor_that_was_imported_before_the_patch_works(directory: Path) 
     subprocess.run([sys.executable, "-c", SUPERVISOR], cwd=directory, timeout=60, check=True)
 
 
+@pytest.mark.parametrize("patch", ["gevent.monkey.patch_all", "eventlet.monkey_patch"])
+def test_an_idle_view_lets_other_green_threads_run(patch: str) -> None:
+    program = f"""
+import {patch.rpartition(".")[0]}, threading
+from coord.client.sync import threads
+{patch}()
+assert type(threads.idle_lock()) is type(threading.Lock())
+"""
+    subprocess.run([sys.executable, "-W", "ignore", "-c", program], timeout=60, check=True)
+
+
 def test_each_green_thread_keeps_its_own_loop() -> None:
     def serve(loop: Any) -> object:
         with serving(loop):

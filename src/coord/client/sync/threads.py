@@ -150,8 +150,9 @@ def idle_lock() -> threading.Lock:
     stack, and the child then crashes or hangs at some unrelated lock. A semaphore of the system is not in that table.
     """
     lock = threading.Lock()
-    # Green threads need their library's lock, and on macOS a timed wait for a semaphore polls.
-    if sys.platform == "linux" and type(lock) is _thread.LockType:
+    # Green threads need their library's lock, because a wait for a semaphore would stop them all. Those libraries also
+    # replace `_thread.LockType`, so only the type's module tells. On macOS a timed wait for a semaphore polls.
+    if sys.platform == "linux" and type(lock).__module__ == "_thread":
         with suppress(ImportError, OSError):  # some sandboxes have no `/dev/shm`
             import multiprocessing
 
