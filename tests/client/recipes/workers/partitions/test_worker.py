@@ -9,6 +9,7 @@ import pytest
 
 from coord.client.recipes.workers.partitions.steps import Worker, worker_of
 from coord.client.steps import Steps
+from coord.errors import OwnershipLost
 from coord.protocol.ops import Op
 from tests.client.recipes.locks.lock.test_contender import a_lease_deadline
 from tests.client.recipes.machine_node import MachineNode, RecipeStepper
@@ -94,3 +95,16 @@ def test_lists_with_the_same_checksum_are_told_apart() -> None:
     workers = [a_worker(node, number, [name]) for number, name in enumerate(["plumless", "buckeroo"], 1)]
     assert workers[0].value == workers[1].value
     assert [started(node, one) + started(node, one) for one in workers] == [["plumless"], ["buckeroo"]]
+
+
+@pytest.mark.parametrize("others", [0, 1])
+def test_a_worker_whose_lease_ends_before_it_reads_the_lists_is_told_so(others: int) -> None:
+    node = MachineNode()
+    for number in range(others):
+        a_worker(node, 2 + number, "ab")
+    worker = a_worker(node, 1, "ab")
+    outcome_of(node, worker.read())
+    node.guarded(None, Op.LEASE_REVOKE, [worker.lease_deadline.lease])
+    changes = RecipeStepper(node, worker.next_changes())
+    changes.go_on()
+    assert isinstance(changes.error, OwnershipLost)
