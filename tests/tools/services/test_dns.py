@@ -16,6 +16,8 @@ import trio
 from dns import asyncquery, flags, message, rcode, rdatatype
 
 from bench.launcher import free_port
+from coord.client.client import Client
+from coord.errors import ResourceExhausted
 from coord.tools.services import catalog, dns_aliases, dns_records, dns_server, hosts, names
 from coord.tools.services.dns_records import ServiceRecords
 from coord.tools.services.dns_zone import Zone
@@ -400,6 +402,47 @@ def test_an_alias_without_a_port_has_addresses_but_no_srv_record():
     ips_of = {"a.service.coord": [bytes([10, 0, 0, 1])], "b.service.coord": []}
     records = dns_records.with_alias_ips(own, ips_of, 0)
     assert (len(records.by_type[rdatatype.A]), list(records.additional)) == (1, own.by_type[rdatatype.SRV])
+
+
+def test_the_addresses_of_an_alias_are_in_the_same_order_in_every_process():
+    async def find(_):
+        return records_of(BIG[:20], {}).records()
+
+    records = trio.run(dns_aliases.with_aliases, records_of(["a.service.coord:1"], {}).records(), find, 0)
+    (additional,) = records.additional.values()
+    assert (len(additional), additional) == (20, sorted(additional))
+
+
+@pytest.mark.coord_cluster(size=1)
+async def test_a_service_is_served_although_a_limit_refuses_its_watch(coord_cluster, monkeypatch):
+    def refuse(*_, **__):
+        raise ResourceExhausted("coord: too many requests: user 'dns' is at its limit of watches")
+
+    monkeypatch.setattr(Client, "watch", refuse)
+    async with coord_cluster.client() as client, serving(client) as answer:
+        await register(client)
+        assert await answer("api") == ["10.0.0.1"]
+        await register(client, "api", "10.0.0.2:80", 8)
+        await trio.sleep(1)
+        assert sorted(await answer("api")) == ["10.0.0.1", "10.0.0.2"]
+
+
+@pytest.mark.coord_cluster(size=1)
+async def test_a_late_answer_of_one_member_does_not_replace_that_of_the_quorum(coord_cluster, monkeypatch):
+    range_response = Client.range_response
+
+    async def read_slowly(*given, serializable=False, **options):
+        found = await range_response(*given, serializable=serializable, **options)
+        await trio.sleep(5 if serializable else 2 * catalog.SLOW_S)
+        return found
+
+    monkeypatch.setattr(Client, "range_response", read_slowly)
+    async with coord_cluster.client() as client, serving(client) as answer:
+        await register(client)
+        assert await answer("api") == ["10.0.0.1"]
+        await client.lease_revoke(7)
+        await trio.sleep(10)
+        assert await answer("api") == "NXDOMAIN"
 
 
 def test_records_have_the_order_in_which_every_release_truncates_them():

@@ -12,7 +12,7 @@ import trio
 from coord.client.client import connect
 from coord.codec import encode
 from coord.errors import PermissionDenied
-from coord.protocol.ops import Method
+from coord.protocol.ops import Method, Op
 from tests.client.recipes.machine_node import MachineNode
 from tests.client.trio_fakes import Network, run
 
@@ -101,6 +101,23 @@ def test_after_an_outage_a_worker_reads_again_and_raises_a_refusal(is_refused: b
         assert (len(group.errors), len(group.owners)) == ((1, 0) if is_refused else (0, 120))
         if not is_refused:
             assert await group.join(1) == [60, 60]
+
+    run(test)
+
+
+def test_a_watch_that_a_compaction_has_ended_is_replaced_so_the_worker_does_not_poll() -> None:
+    async def test(nursery):
+        group = Group(nursery)
+        await group.join(0)
+        group.network.cut("n1:1")
+        for _ in range(3):
+            group.node.guarded(None, Op.PUT, [b"other", b"", 0])
+        group.node.compact_revision = group.node.revision
+        group.network.down.clear()
+        await trio.sleep(5)
+        group.node.read_bytes = 0
+        await trio.sleep(5)
+        assert (group.node.read_bytes, len(group.owners)) == (0, 120)
 
     run(test)
 
