@@ -4,6 +4,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Iterator
 from contextlib import AsyncExitStack, contextmanager
 from random import Random
@@ -278,3 +279,57 @@ def test_a_session_ends_as_soon_as_a_renewal_finds_its_lease_gone() -> None:
             assert trio.current_time() - began_at == pytest.approx(3, abs=0.01)
 
     lives(node, work)
+
+
+class BareSession:
+    def __init__(self, clock: Callable[[], float], lease: int, sent_at: float, ttl_s: int) -> None:
+        self.lease_deadline = LeaseDeadline(clock, lease)
+        self.lease_deadline.acknowledged(sent_at, ttl_s)
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self.lease_deadline, name)
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_a_review_is_never_later_than_a_renewal_or_a_loss(seed: int) -> None:
+    """S24: whatever has happened since the last review."""
+    random, now = Random(seed), [0.0]
+    renewals = keepalive.Renewals(clock := lambda: now[0])
+    for lease in range(1, 1000):
+        sessions = renewals.sessions()
+        step = random.choice(3 * ["add", "discard", "fail", "renew", "wait"] + ["restore"]) if sessions else "add"
+        if step == "add":
+            renewals.add(BareSession(clock, lease, now[0] - random.random() / 2, random.choice([1, 2, 2, 9])))
+        elif step == "discard":
+            renewals.discard(random.choice(sessions))
+        elif step == "fail":
+            renewals.failed([random.choice(sessions)])
+        elif step == "renew":
+            one = random.choice(sessions)
+            renewals.answered([one], now[0], [(one.lease, random.choice([one.ttl_s, 0]))])
+        elif step == "wait":
+            now[0] += renewals.pause_s()
+        else:
+            renewals.lose_all("restored")
+        if renewals.is_review_due():
+            for one in renewals.lost():
+                renewals.discard(one)
+            renewals.pop_due()
+            renewals.note_review()
+        assert not any(one.is_lost for one in renewals.sessions())
+        first = min((min(due, one.expires_at) for one, due in renewals._due.items()), default=math.inf)
+        assert renewals.pause_s() <= max(min(first - now[0], keepalive.POLL_S), 0.001) + 1e-9
+        assert renewals.long_stall_s() == min((one.ttl_s for one in renewals.sessions()), default=math.inf) / 5
+
+
+def test_an_idle_session_wakes_its_client_once_a_second(monkeypatch: pytest.MonkeyPatch) -> None:
+    lost = keepalive.Renewals.lost
+    reviews = []
+    monkeypatch.setattr(keepalive.Renewals, "lost", lambda renewals: reviews.append(1) or lost(renewals))
+
+    async def work(client: Client) -> None:
+        async with client.session(ttl=60):
+            await trio.sleep(2.5)
+            assert len(reviews) == 3
+
+    lives(MachineNode(), work)

@@ -11,8 +11,9 @@ import trio
 
 from coord.client.client import connect
 from coord.codec import encode
-from coord.errors import PermissionDenied
+from coord.errors import PermissionDenied, ResourceExhausted
 from coord.protocol.ops import Method, Op
+from tests.client.fake_node import Session
 from tests.client.recipes.machine_node import MachineNode
 from tests.client.trio_fakes import Network, run
 
@@ -141,5 +142,42 @@ def test_a_worker_has_one_watch_on_its_group_and_none_after_it_has_left() -> Non
                 working.cancel_scope.cancel()
             await trio.sleep(1)
             assert watches() == []
+
+    run(test)
+
+
+def test_a_worker_at_its_limit_of_watches_polls_twice_a_second(monkeypatch: pytest.MonkeyPatch) -> None:
+    create = Session.create
+    refused = []
+
+    def refuse_ranges(session, key, end, *rest):
+        if end:
+            refused.append(key)
+            raise ResourceExhausted("coord: too many requests: user 'shop' is at its limit of watches")
+        return create(session, key, end, *rest)
+
+    monkeypatch.setattr(Session, "create", refuse_ranges)
+
+    async def test(nursery):
+        group = Group(nursery)
+        assert await group.join(0) == [120]
+        assert len(refused) <= 11
+        assert await group.join(1) == [60, 60]
+
+    run(test)
+
+
+def test_a_worker_that_starts_on_some_partitions_goes_on_to_take_the_rest() -> None:
+    """No event follows the one that shows both a gained partition and a free one."""
+
+    async def test(nursery):
+        group = Group(nursery)
+        await group.join(0)
+        (lease,) = group.node.leases_left
+        for name in "01":
+            group.node.guarded(None, Op.DELETE_RANGE, [b"g/partitions/owner/" + name.encode()])
+        group.node.guarded(None, Op.PUT, [b"g/partitions/owner/0", b"", lease])
+        await trio.sleep(5)
+        assert len(group.owners) == 120
 
     run(test)

@@ -108,3 +108,26 @@ def test_a_worker_whose_lease_ends_before_it_reads_the_lists_is_told_so(others: 
     changes = RecipeStepper(node, worker.next_changes())
     changes.go_on()
     assert isinstance(changes.error, OwnershipLost)
+
+
+def test_work_stops_when_the_owner_key_is_deleted() -> None:
+    node = MachineNode()
+    worker = a_worker(node, 1, "ab")
+    assert started(node, worker) + started(node, worker) == ["a", "b"]
+    node.guarded(None, Op.DELETE_RANGE, [b"g/partitions/owner/a"])
+    outcome_of(node, worker.read())
+    assert [owner.name for owner in outcome_of(node, worker.next_changes())[0]] == ["a"]
+    assert worker.held_keys() == [b"g/partitions/owner/b"]
+
+
+def test_lists_are_read_only_for_a_new_worker() -> None:
+    node = MachineNode()
+    worker = a_worker(node, 1, "ab")
+    other = a_worker(node, 2, "c")
+    assert started(node, worker) + started(node, worker) == ["a", "b"]
+    # Neither a key that only looks like a worker's nor a worker that leaves has a list to read.
+    node.guarded(None, Op.PUT, [b"g/partitions/worker-x", b"", worker.lease_deadline.lease])
+    node.guarded(None, Op.PUT, [b"g/partitions/worker-0", b"", 0])
+    outcome_of(node, other.leave())
+    outcome_of(node, worker.read())
+    assert RecipeStepper(node, worker.next_changes()).outcome == ([], [])
