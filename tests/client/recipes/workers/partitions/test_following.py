@@ -11,8 +11,9 @@ import trio
 
 from coord.client.client import connect
 from coord.codec import encode
-from coord.errors import PermissionDenied
-from coord.protocol.ops import Method
+from coord.errors import PermissionDenied, ResourceExhausted
+from coord.protocol.ops import Method, Op
+from tests.client.fake_node import Session
 from tests.client.recipes.machine_node import MachineNode
 from tests.client.trio_fakes import Network, run
 
@@ -105,6 +106,23 @@ def test_after_an_outage_a_worker_reads_again_and_raises_a_refusal(is_refused: b
     run(test)
 
 
+def test_a_watch_that_a_compaction_has_ended_is_replaced_so_the_worker_does_not_poll() -> None:
+    async def test(nursery):
+        group = Group(nursery)
+        await group.join(0)
+        group.network.cut("n1:1")
+        for _ in range(3):
+            group.node.guarded(None, Op.PUT, [b"other", b"", 0])
+        group.node.compact_revision = group.node.revision
+        group.network.down.clear()
+        await trio.sleep(5)
+        group.node.read_bytes = 0
+        await trio.sleep(5)
+        assert (group.node.read_bytes, len(group.owners)) == (0, 120)
+
+    run(test)
+
+
 def test_a_worker_has_one_watch_on_its_group_and_none_after_it_has_left() -> None:
     async def test(nursery):
         group = Group(nursery)
@@ -124,5 +142,42 @@ def test_a_worker_has_one_watch_on_its_group_and_none_after_it_has_left() -> Non
                 working.cancel_scope.cancel()
             await trio.sleep(1)
             assert watches() == []
+
+    run(test)
+
+
+def test_a_worker_at_its_limit_of_watches_polls_twice_a_second(monkeypatch: pytest.MonkeyPatch) -> None:
+    create = Session.create
+    refused = []
+
+    def refuse_ranges(session, key, end, *rest):
+        if end:
+            refused.append(key)
+            raise ResourceExhausted("coord: too many requests: user 'shop' is at its limit of watches")
+        return create(session, key, end, *rest)
+
+    monkeypatch.setattr(Session, "create", refuse_ranges)
+
+    async def test(nursery):
+        group = Group(nursery)
+        assert await group.join(0) == [120]
+        assert len(refused) <= 11
+        assert await group.join(1) == [60, 60]
+
+    run(test)
+
+
+def test_a_worker_that_starts_on_some_partitions_goes_on_to_take_the_rest() -> None:
+    """No event follows the one that shows both a gained partition and a free one."""
+
+    async def test(nursery):
+        group = Group(nursery)
+        await group.join(0)
+        (lease,) = group.node.leases_left
+        for name in "01":
+            group.node.guarded(None, Op.DELETE_RANGE, [b"g/partitions/owner/" + name.encode()])
+        group.node.guarded(None, Op.PUT, [b"g/partitions/owner/0", b"", lease])
+        await trio.sleep(5)
+        assert len(group.owners) == 120
 
     run(test)
