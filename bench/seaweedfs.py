@@ -78,7 +78,9 @@ def running(weed: str, directory: Path, free_port: Callable[[], int]) -> Iterato
                 refusal.close()  # an earlier round has made the folder
         with suppress(OSError, BaseError):
             store = store_at(ports["s3.port"])
-            store.put("probe", bytes(100_000))
+            # Only the first write is quick. The second waits for more volumes, which come when the server is 15 s old.
+            for _ in range(2):
+                store.put("probe", bytes(100_000))
             store.delete("probe")
             return True
         return False
