@@ -16,7 +16,7 @@ from coord.tools.errors import CommandError
 from coord.tools.mirror import engine
 from coord.tools.mirror.changes import Record
 from coord.tools.mirror.checkpoint import CHECKPOINTS, Checkpoint
-from coord.tools.mirror.cutover import end_mirror, finish
+from coord.tools.mirror.cutover import Finished, end_mirror, finish, leased
 from coord.tools.mirror.json_client import Cluster, Json, MirrorError
 from coord.tools.mirror.key_filter import KeyMapping
 from coord.tools.mirror.verification import Verification, replace_advice
@@ -285,6 +285,88 @@ def test_a_key_that_appears_after_the_verification_is_kept(two: Two) -> None:
     with pytest.raises(CommandError, match="'theirs'"):
         finish(mirror, lambda: end_mirror(mirror))
     two.check_refuses(b"theirs")
+
+
+def finished(two: Two, after_start: Callable[[], object] = lambda: None) -> list[tuple[str, bytes]]:
+    """Run `--finish`, and return the cluster and the prefix of each pass over the keys."""
+    passes = []
+
+    def records(self: Cluster, prefix: bytes, *more: int, keys_only: bool = False) -> Iterator[Record]:
+        passes.append((self.role, prefix))
+        return Cluster.records(self, prefix, *more, keys_only=keys_only)
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(InMemory, "records", records)
+        mirror = begun(two.source, two.target)
+        after_start()
+        assert finish(mirror, lambda: end_mirror(mirror)) == Finished(len(two.source.values()), 0, two.source.newest)
+    assert two.target.values() == two.source.values()
+    return sorted(passes)
+
+
+ONE_PASS = [("source", b""), ("target", b"")]
+
+
+def test_finishing_a_mirror_that_is_in_sync_reads_each_side_once(two: Two) -> None:
+    assert finished(two) == ONE_PASS
+
+
+def test_a_change_of_the_source_is_copied_and_then_verified_once(two: Two) -> None:
+    assert finished(two, lambda: two.source.history.append({b"05": None})) == sorted(3 * ONE_PASS)
+
+
+def test_a_write_to_the_target_between_the_verification_and_the_claim_is_noticed(two: Two) -> None:
+    call = InMemory.call
+
+    def write_before_claim(self: InMemory, path: str, *more: Json) -> Json:
+        if path == "kv/txn" and b"theirs" not in self.values():
+            self.history.append({b"theirs": b""})
+        return call(self, path, *more)
+
+    with pytest.MonkeyPatch.context() as patch, pytest.raises(CommandError, match="'theirs'"):
+        patch.setattr(InMemory, "call", write_before_claim)
+        finished(two)
+
+
+def test_finishing_completes_a_revision_that_was_written_in_part(two: Two) -> None:
+    two.source.history.append(dict.fromkeys(KEYS, b"new"))
+    two.run(lambda: two.checkpoint.part)
+    finished(two)
+
+
+def with_leases(patch: pytest.MonkeyPatch, role: str, leases: dict[bytes, int]) -> list[bytes]:
+    """Give keys of one cluster leases. Return a list that gets the prefix of each pass over that cluster."""
+    prefixes = []
+
+    def records(self: Cluster, prefix: bytes, *more: int, keys_only: bool = False) -> Iterator[Record]:
+        found = (one for one in Cluster.records(self, prefix, *more) if one.key.startswith(prefix))
+        if self.role != role:
+            return found
+        prefixes.append(prefix)
+        return (one._replace(lease=leases.get(one.key, 0)) for one in found)
+
+    patch.setattr(InMemory, "records", records)
+    return prefixes
+
+
+def test_finishing_names_a_lock_that_only_the_target_has(two: Two, monkeypatch: pytest.MonkeyPatch) -> None:
+    two.target.history.append({b"lock/8": b""})
+    with_leases(monkeypatch, "target", {b"lock/8": 8})
+    mirror = begun(two.source, two.target)
+    finish(mirror, lambda: 0)
+    assert mirror.left_alone == [b"lock/8"]
+
+
+@pytest.mark.parametrize("is_idle", [False, True])
+@pytest.mark.parametrize(("keys", "prefix"), [([b"12"], b"12"), ([b"12", b"17"], b"1"), ([b"02", b"12"], b"")])
+def test_leases_are_copied_from_the_prefix_that_has_all_of_them(
+    two: Two, monkeypatch: pytest.MonkeyPatch, keys: list[bytes], prefix: bytes, is_idle: bool
+) -> None:
+    prefixes = with_leases(monkeypatch, "source", dict.fromkeys(keys, 7))
+    two.source.history += [] if is_idle else [{}]
+    mirror = begun(two.source, two.target)
+    assert finish(mirror, lambda: 0).keys == len(KEYS)
+    assert (list(leased(mirror)), prefixes[-1]) == ([(key, b"first", 7) for key in keys], prefix)
 
 
 @pytest.mark.parametrize("is_compacted", [False, True])

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from itertools import takewhile
 from typing import Any, Final, NamedTuple, TypeVar
 
 from attrs import define, field, frozen
@@ -25,6 +26,26 @@ class Record(NamedTuple):
     lease: int
     created: int
     changed: int
+
+
+@define
+class Tally:
+    """What a pass over the source's mirrored keys has seen."""
+
+    keys: int = 0
+    leased_prefix: bytes | None = None
+    """The longest prefix that all keys with a lease share, or None if no key has a lease."""
+
+    def add(self, key: bytes, lease: int) -> None:
+        """Count a key, under its name in the source."""
+        self.keys += 1
+        if lease:
+            self.leased_prefix = common_prefix(key if self.leased_prefix is None else self.leased_prefix, key)
+
+
+def common_prefix(one: bytes, other: bytes) -> bytes:
+    """Return the longest prefix of both keys."""
+    return bytes(byte for byte, _ in takewhile(lambda two: two[0] == two[1], zip(one, other, strict=False)))
 
 
 @frozen

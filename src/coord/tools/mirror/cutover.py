@@ -38,7 +38,7 @@ def finish(mirror: Mirror, end: Callable[[], int]) -> Finished:
     def attempt() -> Finished:
         _make_equal(mirror)
         revision = mirror.checkpoint.revision
-        return Finished(mirror.keys, end(), revision)
+        return Finished(mirror.tally.keys, end(), revision)
 
     return mirror.persist(attempt)
 
@@ -70,9 +70,11 @@ def leased(mirror: Mirror) -> Iterator[Pair]:
     S56: a lock's key takes its place in the target's queue when its lease is attached. So lock keys are yielded last,
     oldest first.
     """
+    if (prefix := mirror.tally.leased_prefix) is None:
+        return
     contenders: list[tuple[int, Pair]] = []
     # Fetch the values too, because etcd 3.7 omits the leases from a keys-only response.
-    for key, value, lease, created, _ in mirror.source.records(mirror.mapping.source, mirror.checkpoint.revision):
+    for key, value, lease, created, _ in mirror.source.records(prefix, mirror.checkpoint.revision):
         if not lease or mirror.skips(key):
             continue
         pair = mirror.mapping.target_key(key), value, lease

@@ -14,7 +14,16 @@ from attrs import define, evolve, field, frozen
 from coord.errors import Compacted, ResourceExhausted
 from coord.protocol.locks import is_named_after
 from coord.tools.errors import CommandError
-from coord.tools.mirror.changes import Backlog, Change, Pair, Reassembler, RevisionChanges, TxnLimits, differences
+from coord.tools.mirror.changes import (
+    Backlog,
+    Change,
+    Pair,
+    Reassembler,
+    RevisionChanges,
+    Tally,
+    TxnLimits,
+    differences,
+)
 from coord.tools.mirror.checkpoint import Checkpoint, Lag
 from coord.tools.mirror.json_client import Cluster, Json, MirrorError, Stream, WatchIdle, text
 from coord.tools.mirror.key_filter import KeyMapping, is_skipped
@@ -41,6 +50,9 @@ class _Clearance:
     revision: int = 0
     """The source's revision that must be copied before the mirror can follow the watch. If this is 0, no copy is
     needed, and any revision may be copied."""
+    equal: Tally | None = None
+    """The keys, if the target was exactly equal to the source's revision in the checkpoint, with no lock and no
+    lease. A comparison of the same two revisions would then find nothing."""
 
 
 @define(eq=False)
@@ -64,8 +76,8 @@ class Mirror:
     lag: Lag = field(init=False, factory=lambda: Lag(time.monotonic(), 0))
     written: int = 0
     """How many changes this process has written."""
-    keys: int = 0
-    """How many keys the source had at the last full comparison of both clusters."""
+    tally: Tally = field(init=False, factory=Tally)
+    """The keys that the source had at the last full comparison of both clusters."""
     left_alone: list[bytes] = field(factory=list)
     """The lock keys that differed between source and target at the last full comparison, and were left unchanged."""
     checkpoint: Checkpoint = field(init=False)
@@ -227,7 +239,10 @@ class Mirror:
                 if self.checkpoint.revision:
                     with suppress(Compacted):
                         verification.check_equal()
-                        return _Clearance(at, revision if verification.has_lease_effects else 0)
+                        if verification.has_lease_effects:
+                            return _Clearance(at, revision)
+                        is_exact = not verification.has_locks and not self.checkpoint.part
+                        return _Clearance(at, equal=verification.tally if is_exact else None)
                     if verification.equals_oldest(revision):
                         return _Clearance(at, revision)
                 verification.check_harmless(revision)
@@ -250,17 +265,27 @@ class Mirror:
             if not clearance.revision:
                 self.lag.observe(revision, time.monotonic())
             before = self.written
-            self.keys = 0
             self.left_alone.clear()
             try:
-                found = self._target_pairs(clearance)
-                changes = differences(self._source_pairs(revision), found, self.is_owners, self.left_alone)
-                self._write_all(changes, revision)
+                self._write_all(self._differences(clearance, revision), revision)
             except Compacted:
                 continue
             self._is_copy_due = False
             self.lag.reached(revision)
             return self.written - before
+
+    def _differences(self, clearance: _Clearance, revision: int) -> Iterable[Change]:
+        """Return the changes that make the target equal to the source's `revision`, and take the tally of its keys."""
+        if clearance.equal and revision == self.checkpoint.revision and self._is_untouched(clearance.target_revision):
+            self.tally = clearance.equal
+            return ()
+        self.tally = Tally()
+        return differences(self._source_pairs(revision), self._target_pairs(clearance), self.is_owners, self.left_alone)
+
+    def _is_untouched(self, verified_at: float) -> bool:
+        """Return True if the target has had no write after `verified_at`, except for the claim of the checkpoint."""
+        claims = self._checkpoint_revision > verified_at
+        return self.target.revision(self.mapping.checkpoint_key) == verified_at + claims
 
     def _write_all(self, changes: Iterable[Change], revision: int) -> None:
         """Write the changes in as many transactions as needed. The last one moves the checkpoint to `revision`."""
@@ -276,7 +301,7 @@ class Mirror:
     def _source_pairs(self, revision: int) -> Iterator[Pair]:
         for key, value, lease in self.source.pairs(self.mapping.source, revision):
             if not self.skips(key):
-                self.keys += 1
+                self.tally.add(key, lease)
                 yield self.mapping.target_key(key), value, lease
 
     def _target_pairs(self, clearance: _Clearance) -> Iterator[Pair]:

@@ -7,16 +7,16 @@ from base64 import b64decode
 from bisect import bisect_left
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
-from itertools import islice, takewhile
+from itertools import islice
 from typing import Final
 
-from attrs import define
+from attrs import define, field
 
 from coord.errors import Compacted
 from coord.helpers.shell import for_shell
 from coord.protocol.locks import is_named_after
 from coord.tools.errors import CommandError
-from coord.tools.mirror.changes import Record, by_key
+from coord.tools.mirror.changes import Record, Tally, by_key, common_prefix
 from coord.tools.mirror.checkpoint import Checkpoint
 from coord.tools.mirror.json_client import Cluster
 from coord.tools.mirror.key_filter import KeyMapping, shown
@@ -47,6 +47,10 @@ class Verification:
     has_lease_effects: bool = False
     """True once a copy was found that an interrupted `--finish` may have attached to its lease. That is no reason to
     stop. But the copy vanishes with the lease, or has vanished, and the source's watch would never restore it."""
+    has_locks: bool = False
+    """True once a key was found that holds or waits for a lock in the target. Such a key is not compared."""
+    tally: Tally = field(factory=Tally)
+    """The source's keys that were read."""
 
     def check_equal(self) -> None:
         """Check that the target has what the source had at the checkpoint."""
@@ -114,7 +118,7 @@ class Verification:
         since = 1
         while keys and since <= until:
             # Watch as few keys as possible, because the history can be long.
-            prefix = source + _common_prefix(min(keys), max(keys)).removeprefix(target)
+            prefix = source + common_prefix(min(keys), max(keys)).removeprefix(target)
             try:
                 with self.source.watch(prefix, since) as stream:
                     # A watch does not say when it has delivered all of the history, so wait as for any other answer.
@@ -131,9 +135,7 @@ class Verification:
 
     def _unequal(self, revision: int) -> Iterator[tuple[bytes, Record | None, Record | None]]:
         """Yield each key that differs, with what the source had at `revision` and what the target has."""
-        records = self.source.records(self.mapping.source, revision)
-        source = (one._replace(key=self.mapping.target_key(one.key)) for one in records if not self.skips(one.key))
-        for wanted, found in by_key(source, self._target_records()):
+        for wanted, found in by_key(self._source_records(revision), self._target_records()):
             if found is None:
                 assert wanted is not None
                 if wanted.lease:
@@ -141,11 +143,17 @@ class Verification:
                 else:
                     yield wanted.key, wanted, None
             elif is_named_after(found.key, found.lease):
-                continue  # S51: a mirror never changes a key that holds or waits for a lock in the target
+                self.has_locks = True  # S51: a mirror never changes a key that holds or waits for a lock in the target
             elif wanted is None or wanted.value != found.value or found.lease not in (0, wanted.lease):
                 yield found.key, wanted, found
             elif found.lease:
                 self.has_lease_effects = True
+
+    def _source_records(self, revision: int) -> Iterator[Record]:
+        for key, value, lease, created, changed in self.source.records(self.mapping.source, revision):
+            if not self.skips(key):
+                self.tally.add(key, lease)
+                yield Record(self.mapping.target_key(key), value, lease, created, changed)
 
     def _target_records(self) -> Iterator[Record]:
         try:
@@ -164,10 +172,6 @@ class Verification:
                 raise
         if found:
             raise refusal(why, found, self.target, self.mapping)
-
-
-def _common_prefix(one: bytes, other: bytes) -> bytes:
-    return bytes(byte for byte, _ in takewhile(lambda two: two[0] == two[1], zip(one, other, strict=False)))
 
 
 def refusal(why: str, keys: Sequence[bytes], target: Cluster, mapping: KeyMapping) -> CommandError:
