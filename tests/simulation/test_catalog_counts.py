@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import random
 from contextlib import suppress
 from types import SimpleNamespace
 
@@ -12,13 +13,15 @@ from attrs import evolve
 from coord.client import requests
 from coord.client.batched_reads import together
 from coord.client.layout.job_status import status_of_all
-from coord.client.layout.queue_counts import QueueCounts
+from coord.client.layout.queue_counts import QueueCounts, counts_at
+from coord.client.layout.queue_keys import delayed_id, timed_id
 from coord.client.recipes.runner.aio import run
 from coord.client.recipes.workers.queue.inspect import counts_of_all
 from coord.client.steps import Reply, call
 from coord.errors import DeadlineExceeded, LockLost, PermissionDenied
 from coord.mvcc.index.key_index import KeyIndex
 from coord.observe.metrics import Metrics
+from coord.protocol.ops import Method
 from coord.server.monitoring import catalog_gauges, metrics
 from simulators.nodes.scenarios import play
 from tests.simulation.test_jobs import succeed
@@ -40,6 +43,52 @@ def test_a_list_takes_a_few_round_trips_however_many_names_it_has():
                 assert 2 <= (trio.current_time() - began_at) // 0.1 <= 7
 
     play(scenario, size=1)
+
+
+async def counted(client, prefix):
+    """Return the counts of a queue at the Unix time 100, and the methods of the requests that they took."""
+    methods = []
+
+    def steps():
+        counting, reply = counts_at(prefix, 100), None
+        try:
+            while True:
+                step = counting.send(reply)
+                methods.append(step.request.code)
+                reply = yield step
+        except StopIteration as end:
+            return end.value
+
+    return await run(client._driver, steps()), methods
+
+
+@pytest.mark.slow
+def test_one_range_counts_a_short_queue_as_the_transaction_counts_a_long_one():
+    ids = [timed_id(1), timed_id(2), b"0" * 16, delayed_id(50), delayed_id(60), delayed_id(150), b"f" * 16]
+    names = [kind + one for one in ids for kind in (b"", b"records/", b"set-aside/", b"held/item-", b"held/owner-")]
+    names += [b"-", b"a", b"a/" + ids[0], ids[0] + b"/x", b"ffffg", b"records/ffff", b"set-aside/x", b"z"]
+
+    async def scenario(cluster):
+        rng = random.Random(1)
+        async with cluster.client() as client:
+            lease = (await client.lease_grant(600)).id
+            for number in range(30):
+                prefix = b"q%d/" % number
+                for name in rng.sample(names, number + 1):
+                    await client.put(prefix + name, b"", lease=lease if rng.random() < 0.2 else 0)
+                short, methods = await counted(client, prefix)
+                assert [one for one in methods if one != Method.HISTORY] == [Method.RANGE]
+                await client.put_many({prefix + b"~%d" % filler: b"" for filler in range(30 - number)})
+                long, methods = await counted(client, prefix)
+                assert (short, methods[1]) == (long, Method.TXN)
+
+    play(scenario, size=1)
+
+
+def test_a_user_who_may_not_read_the_whole_prefix_still_gets_counts():
+    steps = counts_at(b"q/", 100)
+    next(steps)
+    assert steps.throw(PermissionDenied("no")).request.code == Method.TXN
 
 
 def play_together(count, answer):
