@@ -196,7 +196,7 @@ def test_a_download_shows_its_progress(filled: Server, monkeypatch: pytest.Monke
 
 def test_an_error_does_not_follow_the_progress_on_its_line(monkeypatch: pytest.MonkeyPatch) -> None:
     shown: list[str] = []
-    monkeypatch.setattr("coord.cli.commands.backups.snapshot.command.show_progress", shown.append)
+    monkeypatch.setattr("coord.cli.commands.backups.snapshot.save.show_progress", shown.append)
     assert run("snapshot", "save", f"{ROOT}/cleared", f"--endpoints=127.0.0.1:{free_port()}")[0] == 1
     assert shown == [""]
 
@@ -297,7 +297,7 @@ def test_a_backup_is_reported_although_pruning_fails(filled: Server, monkeypatch
     def refuse(*_: object) -> None:
         raise CommandError("no pruning")
 
-    monkeypatch.setattr("coord.cli.commands.backups.snapshot.command.remove_old", refuse)
+    monkeypatch.setattr("coord.cli.commands.backups.snapshot.save.remove_old", refuse)
     flags = f"--endpoints={filled.endpoint}", "--keep=1", "--expect-every=2h"
     assert run("snapshot", "save", f"{ROOT}/reported/", *flags)[0] == 1
     with urlopen(f"http://{filled.endpoint}/metrics") as scrape:

@@ -211,7 +211,7 @@ def test_neither_a_node_nor_a_command_with_a_file_loads_the_library() -> None:
     program = """if True:
         import sys, coord.server.main, coord.cli.commands.nodes.kubernetes
         assert not [name for name in sys.modules if name.startswith("coord.tools.bucket")]
-        import coord.cli.commands.backups.snapshot.command
+        import coord.cli.commands.backups.snapshot.save
         assert "obstore" not in sys.modules"""
     subprocess.run([sys.executable, "-c", program], check=True, timeout=60)
 

@@ -75,7 +75,8 @@ def _delay_stop(line: Parsed, settings: Settings) -> None:
 
 def _restore(values: LiveValues, config: ServeConfig, file: Path, path: Path) -> Contents:
     # Imported lazily to save memory, because few members ever restore a backup.
-    from coord.cli.commands.backups.snapshot.files import compare, open_snapshot
+    from coord.cli.commands.backups.snapshot.etcd_counts import compare
+    from coord.cli.commands.backups.snapshot.files import open_snapshot
     from coord.cli.commands.backups.snapshot.restore import founders_of
     from coord.store.offline.policy import IN_POD
     from coord.store.offline.restore import restore

@@ -4,15 +4,15 @@ from __future__ import annotations
 
 import pytest
 
-from coord.cli.commands.backups.snapshot.command import snapshot
 from coord.cli.commands.backups.snapshot.destination import destination_of
+from coord.cli.commands.backups.snapshot.save import save
 from coord.cli.flags import parse
 from coord.tools.bucket.url import BucketUrl
 from coord.tools.errors import CommandError
 
 
 def read(*words: str) -> tuple[BucketUrl | None, int]:
-    return destination_of(parse(words, snapshot.commands["save"].flags))
+    return destination_of(parse(words, save.flags))
 
 
 @pytest.mark.parametrize(("text", "keep"), [("030", 30), ("08", 8), ("1", 1), ("0x10", 16)])

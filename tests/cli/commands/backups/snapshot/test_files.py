@@ -176,12 +176,24 @@ def test_a_killed_save_leaves_the_file_before_or_a_whole_one(tmp_path: Path) -> 
     assert not list(tmp_path.glob(".saved*")), "the next save takes what a killed one has left"
 
 
-@pytest.mark.slow
-def test_a_restore_loads_neither_a_running_node_nor_a_client(tmp_path: Path) -> None:
+def modules_of(command: str, tmp_path: Path, *flags: str) -> list[str]:
+    """Run a command on a new snapshot in a process of its own, and return the modules that it has loaded."""
     file, _ = make_snapshot(tmp_path)
     script = "import sys; from coord.cli.main import main; assert main() == 0; print(*sys.modules)"
-    words = [sys.executable, "-c", script, "snapshot", "restore", str(file), "--data-dir=restored"]
+    words = [sys.executable, "-c", script, "snapshot", command, str(file), *flags]
     done = subprocess.run(words, cwd=tmp_path, env=clean_environ(), capture_output=True, text=True, check=True)
-    loaded = done.stdout.splitlines()[-1].split()
+    return done.stdout.splitlines()[-1].split()
+
+
+@pytest.mark.slow
+def test_a_verification_loads_nothing_that_saves_converts_or_restores(tmp_path: Path) -> None:
+    loaded = modules_of("verify", tmp_path)
+    assert "coord.store.snapshot.contents" in loaded
+    assert not {"lmdb", "coord.config", "coord.client.requests", "coord.etcd.files.from_etcd"}.intersection(loaded)
+
+
+@pytest.mark.slow
+def test_a_restore_loads_neither_a_running_node_nor_a_client(tmp_path: Path) -> None:
+    loaded = modules_of("restore", tmp_path, "--data-dir=restored")
     assert "coord.store.offline.restore" in loaded
     assert not {"trio", "structlog", "coord.mvcc.machine", "coord.client.driver"}.intersection(loaded)

@@ -15,7 +15,6 @@ from coord.cli.output.rows import human_bytes
 from coord.cli.stdio import show_message, show_progress
 from coord.errors import DamageError
 from coord.helpers.shell import for_shell
-from coord.store.offline.policy import Policy
 from coord.tools.bucket.failures import DeniedError, MissingError, OddNameError
 from coord.tools.bucket.names import Named, backups_among, highest, newest
 from coord.tools.bucket.url import BucketUrl, parse_url
@@ -24,6 +23,7 @@ from coord.tools.errors import CommandError
 if TYPE_CHECKING:
     from _typeshed import WriteableBuffer
 
+    from coord.store.offline.policy import Policy
     from coord.tools.bucket.storage import Storage, Version
 
 

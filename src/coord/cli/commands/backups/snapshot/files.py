@@ -7,24 +7,17 @@ import random
 import sys
 import tempfile
 from collections.abc import Iterator
-from contextlib import ExitStack, closing, contextmanager, nullcontext
+from contextlib import contextmanager, nullcontext
 from pathlib import Path
-from typing import BinaryIO, Final
+from typing import BinaryIO, Final, Protocol, runtime_checkable
 
 from coord.cli.commands.backups.packed_files import START_BYTES, packing_of
 from coord.cli.commands.backups.snapshot.bucket import Stored, list_hint, pointing_to_list
 from coord.cli.flags import Parsed
-from coord.disk import RealDisk, creating_for_owner
-from coord.errors import DamageError
 from coord.etcd.files.bolt_pages import is_like_meta
 from coord.etcd.files.bolt_reader import open_bolt, size_of
-from coord.etcd.files.from_etcd import Counts, EtcdSnapshot, EtcdView
 from coord.helpers.shell import for_shell
 from coord.limits import MIB
-from coord.mvcc.auth.rows import StoredAuth
-from coord.mvcc.backend import Table
-from coord.store.data_directory import LOCK_NAME
-from coord.store.lmdb.engine import open_engine
 from coord.store.snapshot.contents import Contents
 from coord.store.snapshot.contents import inspect as inspect_snapshot
 from coord.store.snapshot.file import Read
@@ -150,42 +143,27 @@ def _refuse_foreign(name: str, start: bytes, file: str) -> None:
             raise CommandError(f"{name} is not a snapshot: {what}", hint=remedy.format(for_shell(file)))
 
 
-def read_etcd(file: BinaryIO, name: str, *, is_checked: bool) -> EtcdSnapshot | None:
+def read_etcd(file: BinaryIO, name: str, *, is_checked: bool) -> Read | None:
     """Return a reader that presents an etcd snapshot in coord's format, or None if the file is not from etcd."""
     bolt = open_bolt(file, name) if file.seekable() else None
     if bolt is None:
         return None
     if is_checked:
         bolt.check()
+    from coord.etcd.files.from_etcd import EtcdSnapshot, EtcdView  # lazy: coord's own files need no conversion
+
     return EtcdSnapshot(EtcdView(bolt, random.SystemRandom().randrange(1, 2**64)))
+
+
+@runtime_checkable
+class _Converted(Protocol):
+    """A reader that presents another kind of file in coord's format."""
+
+    def with_own_size(self, contents: Contents) -> Contents:
+        """Return the summary with the size of the original file."""
 
 
 def inspect(read: Read, name: str) -> Contents:
     """Check a whole snapshot of coord or etcd, and return what it holds."""
     contents = inspect_snapshot(read, name)
-    return read.with_own_size(contents) if isinstance(read, EtcdSnapshot) else contents
-
-
-def compare(read: Read, path: Path) -> list[str]:
-    """Check that a restored data directory has as many changes, leases, users and roles as its etcd snapshot.
-
-    Returns notes for the operator, or raises `DamageError`. Nothing is checked if the snapshot is coord's own.
-    """
-    if not isinstance(read, EtcdSnapshot):
-        return []
-    disk = RealDisk()
-    with creating_for_owner(path), ExitStack() as cleanup:
-        # The restored directory is already complete, so a supervisor may start a node on it at any time. Hold the
-        # directory's lock, so that the node waits until this comparison is done.
-        cleanup.callback(disk.lock(path / LOCK_NAME, "coord snapshot restore").release)
-        engine = cleanup.enter_context(closing(open_engine(disk, path / "store")))
-        auth = StoredAuth()
-        auth.load((key, row) for key, row in engine.rows(Table.AUTH).items())
-        changes = sum(1 for _ in engine.scan(0, 1 << 95))
-        found = Counts(changes, len(engine.rows(Table.LEASES)), len(auth.users), len(auth.roles))
-    if found != read.view.counts:
-        raise DamageError(
-            f"the restored data in {path} has {found}, but the etcd snapshot has {read.view.counts}: remove the "
-            "restored data, and restore again"
-        )
-    return [f"The restored data has everything that the etcd snapshot has: {found}."]
+    return read.with_own_size(contents) if isinstance(read, _Converted) else contents

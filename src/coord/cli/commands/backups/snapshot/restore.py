@@ -16,7 +16,8 @@ from attrs import evolve
 
 from coord.cli.command import Command
 from coord.cli.commands.backups.snapshot.bucket import Stored
-from coord.cli.commands.backups.snapshot.files import PIPE, compare, file_of, locate, open_snapshot
+from coord.cli.commands.backups.snapshot.etcd_counts import compare
+from coord.cli.commands.backups.snapshot.files import PIPE, file_of, locate, open_snapshot
 from coord.cli.flags import Flag, Parsed, int_value, list_value, text_value
 from coord.cli.global_flags import Settings
 from coord.cli.output.printer import Report
