@@ -315,7 +315,9 @@ def test_a_change_of_the_source_is_copied_and_then_verified_once(two: Two) -> No
     assert finished(two, lambda: two.source.history.append({b"05": None})) == sorted(3 * ONE_PASS)
 
 
-def test_a_write_to_the_target_between_the_verification_and_the_claim_is_noticed(two: Two) -> None:
+def test_a_write_to_the_target_between_the_verification_and_the_claim_is_noticed(
+    two: Two, monkeypatch: pytest.MonkeyPatch
+) -> None:
     call = InMemory.call
 
     def write_before_claim(self: InMemory, path: str, *more: Json) -> Json:
@@ -323,8 +325,8 @@ def test_a_write_to_the_target_between_the_verification_and_the_claim_is_noticed
             self.history.append({b"theirs": b""})
         return call(self, path, *more)
 
-    with pytest.MonkeyPatch.context() as patch, pytest.raises(CommandError, match="'theirs'"):
-        patch.setattr(InMemory, "call", write_before_claim)
+    monkeypatch.setattr(InMemory, "call", write_before_claim)
+    with pytest.raises(CommandError, match="'theirs'"):
         finished(two)
 
 

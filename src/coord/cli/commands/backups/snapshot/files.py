@@ -159,6 +159,9 @@ def read_etcd(file: BinaryIO, name: str, *, is_checked: bool) -> Read | None:
 class _Converted(Protocol):
     """A reader that presents another kind of file in coord's format."""
 
+    def __call__(self, length: int, /) -> bytes:
+        """Return the next bytes."""
+
     def with_own_size(self, contents: Contents) -> Contents:
         """Return the summary with the size of the original file."""
 
