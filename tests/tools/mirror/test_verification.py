@@ -351,6 +351,22 @@ def with_leases(patch: pytest.MonkeyPatch, role: str, leases: dict[bytes, int]) 
     return prefixes
 
 
+def test_finishing_restores_a_copy_that_has_ended_with_its_lease(two: Two, monkeypatch: pytest.MonkeyPatch) -> None:
+    two.target.history.append({b"12": None})
+    with_leases(monkeypatch, "source", {b"12": 7})
+    finish(begun(two.source, two.target), lambda: 0)
+    assert two.target.values() == KEYS
+
+
+def test_each_comparison_counts_the_mirrored_keys_anew(two: Two) -> None:
+    two.source.history.append({CHECKPOINTS + b"other": b"", b"05": b"new"})
+    mirror = begun(two.source, two.target)
+    for _ in range(2):
+        two.source.history.append({})
+        mirror.compare()
+        assert mirror.tally.keys == len(KEYS)
+
+
 def test_finishing_names_a_lock_that_only_the_target_has(two: Two, monkeypatch: pytest.MonkeyPatch) -> None:
     two.target.history.append({b"lock/8": b""})
     with_leases(monkeypatch, "target", {b"lock/8": 8})
