@@ -42,7 +42,7 @@ from coord.client.requests import RangeOptions
 from coord.client.responses import RangeResponse, ranges_of
 from coord.client.steps import AwaitChange, Steps
 from coord.client.txn import Operation, create_revision, mod_revision
-from coord.errors import Compacted, Kind, ResourceExhausted
+from coord.errors import ApiError, Compacted, Kind
 from coord.types import KeyValue, prefix_end
 
 _LOOK_AGAIN_S: Final = 10.0
@@ -110,8 +110,8 @@ def read_head(
                 return head
         except Compacted:
             continue
-        except ResourceExhausted as error:
-            if count == 1 or error.kind != Kind.ANSWER_TOO_LARGE:
+        except ApiError as error:
+            if count == 1 or error.kind not in (Kind.ANSWER_TOO_LARGE, Kind.TOO_MANY_OPS):
                 raise
             count = 1
 
