@@ -4,21 +4,28 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from functools import partial
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 import trio
 
+from coord.client import op
 from coord.client.client import Client
+from coord.client.layout.queue_keys import record_of
 from coord.client.recipes.session.aio import Session
 from coord.client.recipes.workers.queue import shared_search
 from coord.client.recipes.workers.queue.aio import Item
-from coord.client.recipes.workers.queue.offer import Candidates
-from coord.client.recipes.workers.queue.shared_search import search_of
-from coord.client.steps import AwaitWake
+from coord.client.recipes.workers.queue.head import Head, Stored
+from coord.client.recipes.workers.queue.offer import CANDIDATES_MAX, Candidates
+from coord.client.recipes.workers.queue.shared_search import SharedSearch, search_of
+from coord.client.recipes.workers.queue.steps import Getter
+from coord.client.steps import AwaitChange, AwaitWake, Pause, Reply, Steps
 from coord.codec import encode
-from coord.errors import InvalidArgument, LockLost, PermissionDenied, answer_too_large, too_many_ops
+from coord.errors import InvalidArgument, LockLost, PermissionDenied, answer_too_large, duplicate_key, too_many_ops
 from coord.protocol.ops import Method, Op
+from coord.types import KeyValue
 from tests.client.recipes.async_rig import run_scenario
 from tests.client.recipes.machine_node import MachineNode
 from tests.client.trio_fakes import Network, run_until_idle
@@ -142,7 +149,30 @@ def test_a_client_remembers_the_races_of_many_queues_but_not_of_all() -> None:
     for number in range(2000):
         candidates.note_answer(b"%d/" % number, 1, None)
         counts.append(candidates.count(b"0/"))
-    assert (counts[1000], counts[-1]) == (4, 1)
+    assert counts[1023:1025] == [4, 1]
+
+
+@pytest.mark.parametrize("delay_s", [0, 1])
+def test_a_get_that_is_cancelled_as_it_finds_an_item_leaves_it_and_has_read_no_other(delay_s: float) -> None:
+    async def scenario(node: MachineNode, network: Network, opened: list[Client]) -> None:
+        queue = opened[0].queue("q")
+        for _ in range(3):
+            await queue.put(bytes(10_000), delay=delay_s)
+        await trio.sleep(2)
+        traffic = Traffic(node)
+        find = Getter.find
+
+        def cancelling(getter: Getter) -> Steps[list[KeyValue]]:
+            items = yield from find(getter)
+            scope.cancel()
+            return items
+
+        with pytest.MonkeyPatch.context() as patch, trio.CancelScope() as scope:
+            patch.setattr(Getter, "find", cancelling)
+            await queue.get()
+        assert (traffic.writes, sum(traffic.read_bytes) // 10_000) == (0, 1)
+
+    run_scenario(scenario)
 
 
 def test_a_get_that_has_lost_its_rivals_reads_less_and_less() -> None:
@@ -206,13 +236,14 @@ def test_a_get_offers_fewer_items_if_the_node_allows_few_operations() -> None:
     run_scenario(scenario)
 
 
-def test_items_that_do_not_fit_into_one_answer_are_read_one_by_one() -> None:
+@pytest.mark.parametrize("refusal", [answer_too_large, too_many_ops])
+def test_items_that_do_not_fit_into_one_read_are_read_one_by_one(refusal: Callable[[], Exception]) -> None:
     async def scenario(node: MachineNode, network: Network, opened: list[Client]) -> None:
         queue = opened[0].queue("q")
         values = fill(node, 4, 1000)
         queue._state.candidates.note_answer(b"q/", 1, None)
         traffic = Traffic(node)
-        refusals = [answer_too_large()]
+        refusals = [refusal()]
 
         def refuse() -> None:
             if refusals:
@@ -221,9 +252,52 @@ def test_items_that_do_not_fit_into_one_answer_are_read_one_by_one() -> None:
         traffic.before_read = refuse
         assert await queue.get() == values[0]
         assert [size // 1000 for size in traffic.read_bytes] == [1]
-        refusals.append(answer_too_large())
+        refusals.append(refusal())
         with pytest.raises(type(refusals[0])):
             await queue.get()
+        queue._state.candidates.note_answer(b"q/", 1, None)
+        refusals.append(duplicate_key())
+        with pytest.raises(InvalidArgument):
+            await queue.get()
+
+    run_scenario(scenario)
+
+
+def test_only_a_refusal_for_its_size_shrinks_an_offer_and_none_outgrows_the_limit() -> None:
+    candidates = Candidates()
+    candidates.note_answer(b"q/", CANDIDATES_MAX, None)
+    assert candidates.count(b"q/") == CANDIDATES_MAX
+    assert not candidates.shrinks_after(b"q/", 2, duplicate_key())
+
+
+@pytest.mark.parametrize(
+    ("offered", "wanted", "is_taken", "pauses_s"),
+    [
+        (1, 4, False, [0.04, 0.1]),
+        (CANDIDATES_MAX, CANDIDATES_MAX, False, [0.04, 0.1]),
+        (4, 4, False, [0, 0.04]),
+        (1, 4, True, [0, 0]),
+    ],
+)
+def test_a_get_pauses_only_after_a_miss_that_no_longer_offer_can_cure(
+    offered: int, wanted: int, is_taken: bool, pauses_s: list[float]
+) -> None:
+    async def scenario(node: MachineNode, network: Network, opened: list[Client]) -> None:
+        await opened[0].queue("q").put(b"")
+        await trio.sleep(1)
+        items = [kv async for kv in opened[0].range("q/", prefix=True)] * offered
+        state = opened[0].queue("q")._state
+        state.random = SimpleNamespace(uniform=max)  # type: ignore[assignment]
+        state.candidates.note_answer(b"q/", wanted // 4, None)
+        getter = Getter(state, b"q/")
+        for pause_s in pauses_s:
+            next(take := getter.take(items))
+            await trio.sleep(0.01)
+            with pytest.raises(StopIteration):
+                take.send(Reply(SimpleNamespace(succeeded=is_taken, responses=[]), True))
+            step = next(getter.find())
+            assert step == Pause(pytest.approx(pause_s)) if pause_s else not isinstance(step, Pause)  # type: ignore[arg-type]
+            assert not isinstance(next(getter.find(tries_once=True)), Pause)
 
     run_scenario(scenario)
 
@@ -270,7 +344,7 @@ def test_more_concurrency_costs_no_more_and_is_faster_on_a_slow_link() -> None:
 
 @pytest.mark.slow
 def test_several_supervisors_waste_few_writes() -> None:
-    assert supervise(4, 100, 300)[0] < 3.5
+    assert supervise(4, 100, 300)[0] < 4.5
 
 
 def test_claims_that_begin_at_once_get_the_items_in_order_and_waste_no_write() -> None:
@@ -287,6 +361,107 @@ def test_claims_that_begin_at_once_get_the_items_in_order_and_waste_no_write() -
         assert len(traffic.read_bytes) < 10
 
     with_a_session(scenario)
+
+
+@pytest.mark.parametrize("taken", [[0], [1], [0, 2], [0, 3, 6]])
+def test_claims_overtake_no_item_when_a_rival_takes_some_of_theirs(taken: list[int]) -> None:
+    async def scenario(node: MachineNode, client: Client, session: Session, nursery: trio.Nursery) -> None:
+        await client.queue("q").put(b"")
+        await client.queue("q").get()
+        held: list[Item] = []
+        # The first claim becomes the watcher, and sleeps behind this worker. The other three are dealt their items.
+        node.guarded(None, Op.LEASE_GRANT, [600, 7])
+        node.guarded(None, Op.PUT, [b"q/waiting/worker-7-1", b"", 7, False, False, False])
+        for _ in range(3):
+            nursery.start_soon(hold, client, session, held)
+        await trio.sleep(1)
+        values = fill(node, 20)
+        keys = node.keys_below(b"q/0")
+        client.queue("q")._state.candidates.note_answer(b"q/", 1, None)
+        traffic = Traffic(node)
+        nursery.start_soon(hold, client, session, held)
+        await trio.sleep(ROUND_TRIP_S)
+        for place in taken:
+            node.guarded(None, Op.DELETE_RANGE, [keys[place], b"", False])
+        await until(lambda: len(held) == 3)
+        left = [value for place, value in enumerate(values) if place not in taken]
+        assert [item.value for item in sorted(held, key=lambda item: item.fence)] == left[:3]
+        assert (len(traffic.read_bytes), traffic.writes) == (1, 3)
+
+    with_a_session(scenario)
+
+
+class Searchers:
+    """Claims that are played by hand, on a queue that holds `items`. Each read takes one step."""
+
+    def __init__(self, candidates: int = 1) -> None:
+        self.search = SharedSearch()
+        self.items: list[Stored] = []
+        self.counts: list[int] = []
+        self.heads: dict[int, Head] = {}
+        self.ready: list[int] = []
+        self._candidates = candidates
+        self._finds: dict[int, Steps[Head]] = {}
+
+    def _read(self, count: int) -> Steps[Head]:
+        self.counts.append(count)
+        yield Pause(0)
+        return Head(self.items[:count], [op.delete("stale")], AwaitChange(b"", 0))
+
+    def arrive(self, *claims: int) -> None:
+        for claim in claims:
+            self._finds[claim] = self.search.find(claim, self._read, lambda: self._candidates)
+            self.ready.append(claim)
+        self.run()
+
+    def run(self) -> None:
+        while self.ready:
+            try:
+                step = next(self._finds[claim := self.ready.pop(0)])
+            except StopIteration as end:
+                self.heads[claim] = end.value
+                continue
+            if isinstance(step, AwaitWake):
+                step.wake = partial(self._wake, claim, step)
+            else:
+                self.ready.append(claim)
+
+    def _wake(self, claim: int, step: AwaitWake) -> None:
+        step.wake = bool
+        self.ready.append(claim)
+
+
+@pytest.mark.parametrize(("candidates", "count", "served"), [(1, 64, 64), (4, 12, 9), (CANDIDATES_MAX, 17, 2)])
+def test_a_read_serves_the_oldest_claims_and_fewer_while_clients_compete(
+    candidates: int, count: int, served: int
+) -> None:
+    claims = Searchers(candidates)
+    claims.arrive(*range(100))
+    del claims.heads[0]  # the watcher
+    claims.items = [Stored(KeyValue(b"%d" % one, 1, 1, 1, 0, b""), record_of(b"")) for one in range(200)]
+    claims.arrive(100)
+    assert claims.counts[2:] == [count]
+    assert list(claims.heads) == list(range(1, 1 + served))
+    offers = [claims.items[place : place + candidates] for place in range(served)]
+    assert [head.items for head in claims.heads.values()] == offers
+    assert [len(head.repairs) for head in claims.heads.values()] == [1] + [0] * (served - 1)
+    # The next read goes past the items that are being tried, but only up to the limit.
+    claims.search.finish(1)
+    claims.run()
+    assert claims.counts[3:] == [min(served - 1 + count, 64)]
+
+
+def test_another_claim_becomes_the_watcher_only_when_the_watcher_leaves() -> None:
+    claims = Searchers()
+    claims.arrive(0, 1, 2)
+    assert (list(claims.heads), len(claims.counts)) == ([0], 2)
+    claims.search.finish(0)
+    claims.search.finish(2)
+    claims.search.leave(2)
+    assert not claims.ready
+    claims.search.leave(0)
+    claims.run()
+    assert (list(claims.heads), claims.search.watcher) == ([0, 1], 1)
 
 
 async def started_holding(client: Client, session: Session, held: list[Item], task_status: Any) -> None:

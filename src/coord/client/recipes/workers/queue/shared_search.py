@@ -1,6 +1,6 @@
 """Lets the claims of one client search a queue together, so that they do not race each other for its first items.
 
-One claim reads the queue for all that wait, and each of them gets different items to try. If the queue is empty, one
+One claim reads the queue for all that wait, and each of them tries a different item first. If the queue is empty, one
 claim becomes the *watcher*, which joins the cluster's line of idle workers. The others wait here, and send nothing.
 
 No claim can be left waiting beside a free item, because a new read follows each of these events: a claim arrives, a
@@ -87,7 +87,8 @@ class SharedSearch:
     def _read_for_all(self, read: Callable[[int], Steps[Head]], candidates: Callable[[], int]) -> Steps[Head]:
         self._needs_read = False
         spoken_for = [*self._trying.values(), *(offer[0].kv for offer in self._offers)]
-        head = yield from read(min(len(spoken_for) + len(self._waiting) * candidates(), self._read_items))
+        count = len(spoken_for) + self._served(candidates()) + candidates() - 1
+        head = yield from read(min(count, self._read_items))
         self._reader = None
         if head.items:
             largest_bytes = max(len(item.kv.value) for item in head.items)
@@ -97,13 +98,19 @@ class SharedSearch:
             self._deal(head, free, candidates())
         return head
 
+    def _served(self, candidates: int) -> int:
+        """Return how many claims one read serves.
+
+        The number falls to two while other clients compete. Offers overlap, so if the read is stale, all of them miss.
+        """
+        return min(len(self._waiting), _READ_ITEMS_MAX // (2 * candidates - 1))
+
     def _deal(self, head: Head, free: list[Stored], candidates: int) -> None:
-        # Deal the items like cards. If another client has taken the first ones, each claim then still has a later item
-        # that no other claim of this client tries.
-        count = min(len(self._waiting), -(-len(free) // candidates))
-        for place in range(count):
+        # Each offer begins one item after the previous offer, and leaves out none. With gaps, a claim whose first item
+        # another client has taken would overtake items that no claim tries.
+        for place in range(min(self._served(candidates), len(free))):
             claim, step = self._waiting.popitem(last=False)
-            self._offers.append(free[place::count][:candidates])
+            self._offers.append(free[place : place + candidates])
             self._woken[claim] = evolve(head, repairs=[]) if place else head
             step.wake()
 
