@@ -33,6 +33,7 @@ MOVED: Final = "moved"
 """The job whose callers differ in schedule and zone, as in a deploy. All fire within 2 s of each tenth second."""
 SCHEDULES: Final = (("0/10 * * * * *", None), ("1/10 * * * * *", "UTC"), ("0/10 * * * * *", "WEST+0:00:02"))
 DELAYS_S: Final = (0.0, 0.0, 0.0, 3.0)
+WAITS_S: Final = (None, None, None, 0.0, 0.02, 1.0)
 
 
 _DATES: Final[tuple[Callable[[float], float], ...]] = (float, float, lambda now: now / 3, lambda now: now + 10_000)
@@ -124,7 +125,8 @@ class JobProgram:
                     trio.open_nursery() as nursery,
                 ):
                     jobs = self._once, self._tick, self._moved
-                    for step in (*jobs, self._put, self._claim, self._claim, self._share):
+                    claims = self._claim, self._claim, self._claim_in_own_session
+                    for step in (*jobs, self._put, *claims, self._share):
                         nursery.start_soon(self._repeat, step, client, session)
                     while not (session.is_lost or self.observer.is_over):  # noqa: ASYNC110
                         await trio.sleep(0.5)
@@ -194,7 +196,8 @@ class JobProgram:
             self.observer.happened["calls beside another schedule"] += len(self.observer.schedules) > 1
 
     async def _put(self, client: coord.Client, _: coord.Session) -> None:
-        if not self.observer.is_calm:
+        # Several items at once make the claims of a client share a read.
+        for _item in range(0 if self.observer.is_calm else self.randomness.choice((1, 1, 3))):
             item = b"item %d" % len(self.observer.put)
             self.observer.put[item] = False
             delay_s = self.randomness.choice(DELAYS_S)
@@ -204,7 +207,8 @@ class JobProgram:
 
     async def _claim(self, client: coord.Client, session: coord.Session) -> None:
         delay_s = self.randomness.choice(DELAYS_S)
-        async with client.queue(QUEUE).claim(session, attempts=ATTEMPTS, retry_delays=[delay_s]) as item:
+        wait = self.randomness.choice(WAITS_S)
+        async with client.queue(QUEUE).claim(session, attempts=ATTEMPTS, wait=wait, retry_delays=[delay_s]) as item:
             work = item.value.decode()
             with self.observer.owning(item, work, "item", self.run, session):
                 try:
@@ -213,6 +217,10 @@ class JobProgram:
                     self.observer.stopped[work] += 1
                     raise
         self.observer.succeed(item.value.decode())
+
+    async def _claim_in_own_session(self, client: coord.Client, _: coord.Session) -> None:
+        async with client.session(ttl=TTL_S) as session:
+            await self._claim(client, session)
 
     async def _share(self, client: coord.Client, session: coord.Session) -> None:
         async def work(partition: coord.Partition) -> None:

@@ -73,7 +73,7 @@ class ProgramRun:
             self.observer.views[self.run] = lambda: sorted(instance.address for instance in view)
             nursery.start_soon(self._serve, registering)
             nursery.start_soon(self._observe, client)
-            if self.randomness.random() < 0.5:
+            for _ in range(self.randomness.choice((0, 0, 1, 3))):
                 nursery.start_soon(self._queue, client)
             if self.randomness.random() < 0.5:
                 nursery.start_soon(self._meet, client)
