@@ -14,16 +14,26 @@ import trio
 from coord.client import op
 from coord.client.client import Client
 from coord.client.layout.queue_keys import record_of
+from coord.client.recipes.runner.aio import run
 from coord.client.recipes.session.aio import Session
 from coord.client.recipes.workers.queue import shared_search
 from coord.client.recipes.workers.queue.aio import Item
-from coord.client.recipes.workers.queue.head import Head, Stored
+from coord.client.recipes.workers.queue.head import Head, Stored, read_head
 from coord.client.recipes.workers.queue.offer import CANDIDATES_MAX, Candidates
 from coord.client.recipes.workers.queue.shared_search import SharedSearch, search_of
 from coord.client.recipes.workers.queue.steps import Getter
-from coord.client.steps import AwaitChange, AwaitWake, Pause, Reply, Steps
+from coord.client.steps import AwaitChange, AwaitWake, Pause, Reply, Steps, ask_once
 from coord.codec import encode
-from coord.errors import InvalidArgument, LockLost, PermissionDenied, answer_too_large, duplicate_key, too_many_ops
+from coord.errors import (
+    InvalidArgument,
+    LockLost,
+    PermissionDenied,
+    answer_too_large,
+    duplicate_key,
+    no_leader,
+    no_space,
+    too_many_ops,
+)
 from coord.protocol.ops import Method, Op
 from coord.types import KeyValue
 from tests.client.recipes.async_rig import run_scenario
@@ -302,7 +312,68 @@ def test_a_get_pauses_only_after_a_miss_that_no_longer_offer_can_cure(
     run_scenario(scenario)
 
 
+def test_a_get_that_cannot_remove_its_item_raises_only_if_it_is_late_or_no_retry_helps() -> None:
+    async def scenario(node: MachineNode, network: Network, opened: list[Client]) -> None:
+        def after(error: Exception, *, is_late: bool) -> object:
+            getter = Getter(opened[0].queue("q")._state, b"q/")
+            next(take := getter.take([KeyValue(b"q/1", 1, 1, 1, 0, b"")], lambda: is_late))
+            try:
+                return type(take.throw(error))
+            except Exception as raised:
+                return type(raised)
+
+        for error, early in ((no_leader(), StopIteration), (no_space(), Pause)):
+            assert (after(error, is_late=False), after(error, is_late=True)) == (early, type(error))
+        assert after(answer_too_large(), is_late=False) is type(answer_too_large())
+
+    run_scenario(scenario)
+
+
+def test_a_get_lists_its_queue_in_the_catalog() -> None:
+    async def scenario(node: MachineNode, network: Network, opened: list[Client]) -> None:
+        fill(node, 1)
+        await opened[0].queue("q").get()
+        assert node.keys_below(b"q") == [b"q~coord-queue"]
+
+    run_scenario(scenario)
+
+
+def test_many_delayed_items_that_are_due_are_read_with_few_operations() -> None:
+    async def scenario(node: MachineNode, network: Network, opened: list[Client]) -> None:
+        queue = opened[0].queue("q")
+        for _ in range(70):
+            await queue.put(b"", delay=1)
+        await trio.sleep(2)
+        sizes = []
+
+        def ask(request: Any) -> Steps[Any]:
+            if request.code == Method.TXN:
+                sizes.append(len(request.arguments[1]))
+            return ask_once(request)
+
+        await run(queue._driver, read_head(queue._state, b"q/", ask, 64))
+        assert max(sizes) == 48
+
+    run_scenario(scenario)
+
+
 # -- claims
+
+
+def test_a_single_try_reads_again_after_it_has_removed_a_stale_key() -> None:
+    async def scenario(node: MachineNode, client: Client, session: Session, nursery: trio.Nursery) -> None:
+        await client.put("q/held/owner-1", b"")
+        traffic = Traffic(node)
+
+        def put_after_repair() -> None:
+            if not node.keys_below(b"q/held/"):
+                fill(node, 1)
+
+        traffic.before_read = put_after_repair
+        async with client.queue("q").claim(session, wait=0) as item:
+            assert item.value == b"0"
+
+    with_a_session(scenario)
 
 
 def supervise(supervisors: int, concurrency: int, items: int) -> tuple[float, float]:
@@ -387,6 +458,7 @@ def test_claims_overtake_no_item_when_a_rival_takes_some_of_theirs(taken: list[i
         left = [value for place, value in enumerate(values) if place not in taken]
         assert [item.value for item in sorted(held, key=lambda item: item.fence)] == left[:3]
         assert (len(traffic.read_bytes), traffic.writes) == (1, 3)
+        assert client.queue("q")._state.candidates.count(b"q/") != 4
 
     with_a_session(scenario)
 
