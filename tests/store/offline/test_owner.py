@@ -159,6 +159,6 @@ def test_the_work_directory_of_a_replay_is_given_away_only_in_the_nodes_director
     path = tmp_path / place
     path.mkdir(parents=True)
     watch(tmp_path)
-    monkeypatch.setattr(restore, "replay", replay)
+    monkeypatch.setattr("coord.store.offline.replay.replay", replay)
     with restore.replayed(parse([f"--archive={tmp_path}"], restore.FILE_FLAGS), bytes, "backup", path):
         assert owners == [owner, owner]
