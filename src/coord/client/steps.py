@@ -53,6 +53,9 @@ class AwaitChange:
     timeout_s: float = math.inf
     or_else: AwaitChange | None = None
     """A second change that ends the wait too. It costs a second watch."""
+    lasting_s: float = 0.0
+    """If this is not 0, a new key ends the wait only once it has existed for so long. A key that is deleted sooner has
+    changed nothing, so the wait goes on without a request."""
 
 
 @frozen

@@ -16,6 +16,7 @@ from coord.client.requests import Request
 from coord.client.steps import AwaitChange, AwaitWake, CallAll, CallCluster, Outcome, Pause, Reply, Steps, StepsTimeout
 from coord.client.steps import call as call_step
 from coord.errors import ApiError, ConnectionFailed, CoordError, ResourceExhausted
+from coord.types import EventType
 
 
 async def run(
@@ -188,5 +189,26 @@ async def _watch_once(driver: Driver, step: AwaitChange) -> None:
             # connection or fails, so that the recipe reads the current state again.
             if not subscription.batches and subscription.error is None:
                 await driver.wait_update(subscription)
+            if step.lasting_s:
+                await _skip_brief_keys(driver, subscription, step.lasting_s)
         finally:
             driver.unsubscribe(subscription)
+
+
+async def _skip_brief_keys(driver: Driver, subscription: Subscription, lasting_s: float) -> None:
+    """Consume a watch's events for as long as they only create keys that are deleted again within `lasting_s`."""
+    created: set[bytes] = set()
+    while subscription.batches and subscription.connection is not None and subscription.error is None:
+        older = set(created)
+        while subscription.batches:
+            for event in subscription.batches.popleft().events:
+                if event.kv.version == 1:
+                    created.add(event.kv.key)
+                elif event.type is EventType.DELETE and event.kv.key in created:
+                    created.remove(event.kv.key)
+                else:
+                    return
+        subscription.buffered_bytes = 0
+        if older & created:
+            return
+        await (driver.loop.sleep(lasting_s) if created else driver.wait_update(subscription))

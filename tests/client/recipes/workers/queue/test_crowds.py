@@ -222,6 +222,61 @@ def test_idle_workers_that_keep_losing_stop_writing_and_still_get_a_lone_item_so
     run_scenario(scenario, 11)
 
 
+@pytest.mark.slow
+def test_idle_workers_make_no_requests_for_items_that_a_quicker_one_takes() -> None:
+    async def scenario(node: MachineNode, network: Network, opened: list[Client]) -> None:
+        await slow_down(network, opened)
+        got: list[bytes] = []
+        async with trio.open_nursery() as nursery:
+            for client in opened:
+                nursery.start_soon(keep_getting, client, got)
+            for number in range(30):
+                if number == 20:
+                    traffic = Traffic(node)
+                await trio.sleep(1)
+                fill(node, 1)
+            await until(lambda: len(got) == 30)
+            nursery.cancel_scope.cancel()
+        assert traffic.total < 10 * 10, "each of the 20 workers would otherwise read for each of the 10 items"
+
+    run_scenario(scenario, 20)
+
+
+@pytest.mark.parametrize(
+    ("writes", "ends_after_s"),
+    [
+        ([(Op.PUT, b"q/new")], 1),
+        ([(Op.PUT, b"q/new"), (Op.PUT, b"q/new"), (Op.DELETE_RANGE, b"q/new")], 1),
+        ([(Op.PUT, b"q/old")], 0),
+        ([(Op.DELETE_RANGE, b"q/old")], 0),
+        ([(Op.PUT, b"q/new"), (Op.DELETE_RANGE, b"q/new")], None),
+        ([(Op.PUT, b"q/new"), (Op.DELETE_RANGE, b"q/new"), (Op.PUT, b"q/next")], 2),
+    ],
+    ids=["lasts", "changes", "old key changes", "old key goes", "comes and goes", "the next one lasts"],
+)
+def test_a_wait_for_a_lasting_change_ignores_only_keys_that_come_and_go(
+    writes: list[tuple[Op, bytes]], ends_after_s: int | None
+) -> None:
+    def steps(since: int) -> Steps[None]:
+        yield AwaitChange(b"q/", since, b"q0", lasting_s=1)
+
+    async def scenario(node: MachineNode, network: Network, opened: list[Client]) -> None:
+        async def write() -> None:
+            for code, key in writes:
+                await trio.sleep(0.01)
+                node.guarded(None, code, [key, b""])
+
+        await opened[0].put("q/old", b"")
+        began_at = trio.current_time()
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(write)
+            with trio.move_on_after(4) as waiting:
+                await run(opened[0]._driver, steps(node.revision + 1))
+        assert (None if waiting.cancelled_caught else round(trio.current_time() - began_at)) == ends_after_s
+
+    run_scenario(scenario)
+
+
 def test_a_get_offers_fewer_items_if_the_node_allows_few_operations() -> None:
     async def scenario(node: MachineNode, network: Network, opened: list[Client]) -> None:
         queue = opened[0].queue("q")

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable
 from typing import Final
 
-from attrs import define, field
+from attrs import define, evolve, field
 
 from coord.client import op, requests, txn
 from coord.client.core.retry import is_outage
@@ -74,8 +75,8 @@ class Getter:
     state: QueueState
     prefix: bytes
     _backoff_s: float = field(default=0.0, init=False)
-    """The longest random pause before a read. It grows while other workers take every item that this call finds. They
-    are keeping up with the queue then, and more tries would only load the cluster."""
+    """The longest random time for which this call leaves an item to other workers. It grows while they take every item
+    first. They are keeping up with the queue then, and more tries would only load the cluster."""
 
     def find(self, *, tries_once: bool = False) -> Steps[list[KeyValue]]:
         """Wait until the queue has available items, and return the first few in queue order.
@@ -85,9 +86,11 @@ class Getter:
         state = self.state
         ask: Ask = ask_once if tries_once else read_with_retry
         yield from state.declare(self.prefix, ask)
+        if self._backoff_s and not tries_once:
+            yield Pause(state.random.uniform(0, self._backoff_s))
+        has_waited = False
         while True:
-            if self._backoff_s and not tries_once:
-                yield Pause(state.random.uniform(0, self._backoff_s))
+            began_at = state.clock()
             head = yield from read_head(state, self.prefix, ask, state.candidates.count(self.prefix))
             if head.items:
                 return [item.kv for item in head.items]
@@ -101,7 +104,13 @@ class Getter:
             elif tries_once:
                 return []
             else:
-                yield head.change
+                if has_waited and head.change.timeout_s == math.inf:
+                    self._back_off(began_at)  # another worker was quicker
+                has_waited = True
+                yield evolve(head.change, lasting_s=state.random.uniform(0, self._backoff_s))
+
+    def _back_off(self, began_at: float) -> None:
+        self._backoff_s = min(2 * self._backoff_s + 4 * (self.state.clock() - began_at), _BACKOFF_S_MAX)
 
     def take(self, items: list[KeyValue], is_late: Callable[[], bool] = bool) -> Steps[bytes | None]:
         """Delete the first of `items` that is still in the queue, and return its value, or None if others took all.
@@ -132,6 +141,6 @@ class Getter:
             return None
         # A longer offer is the quicker cure for a miss, so pause only if this one could not have been longer.
         if position is None and (len(items) < candidates.count(prefix) or len(items) == CANDIDATES_MAX):
-            self._backoff_s = min(2 * self._backoff_s + 4 * (self.state.clock() - began_at), _BACKOFF_S_MAX)
+            self._back_off(began_at)
         candidates.note_answer(prefix, len(items), position)
         return None if position is None else items[position].value
