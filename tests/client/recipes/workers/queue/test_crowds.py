@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
+from itertools import islice
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import Mock, patch
 
 import pytest
 import trio
@@ -242,39 +245,19 @@ def test_idle_workers_make_no_requests_for_items_that_a_quicker_one_takes() -> N
     run_scenario(scenario, 20)
 
 
-@pytest.mark.parametrize(
-    ("writes", "ends_after_s"),
-    [
-        ([(Op.PUT, b"q/new")], 1),
-        ([(Op.PUT, b"q/new"), (Op.PUT, b"q/new"), (Op.DELETE_RANGE, b"q/new")], 1),
-        ([(Op.PUT, b"q/old")], 0),
-        ([(Op.DELETE_RANGE, b"q/old")], 0),
-        ([(Op.PUT, b"q/new"), (Op.DELETE_RANGE, b"q/new")], None),
-        ([(Op.PUT, b"q/new"), (Op.DELETE_RANGE, b"q/new"), (Op.PUT, b"q/next")], 2),
-    ],
-    ids=["lasts", "changes", "old key changes", "old key goes", "comes and goes", "the next one lasts"],
-)
-def test_a_wait_for_a_lasting_change_ignores_only_keys_that_come_and_go(
-    writes: list[tuple[Op, bytes]], ends_after_s: int | None
-) -> None:
-    def steps(since: int) -> Steps[None]:
-        yield AwaitChange(b"q/", since, b"q0", lasting_s=1)
+def test_a_get_that_wakes_in_vain_leaves_the_next_item_to_others_unless_a_timer_woke_it() -> None:
+    def lasting_of_waits(timeout_s: float) -> list[float]:
+        def read(*_: object) -> Steps[Head]:
+            yield from ()
+            return Head([], [], AwaitChange(b"q/", 1, timeout_s=timeout_s))
 
-    async def scenario(node: MachineNode, network: Network, opened: list[Client]) -> None:
-        async def write() -> None:
-            for code, key in writes:
-                await trio.sleep(0.01)
-                node.guarded(None, code, [key, b""])
+        ticks = iter(range(100))
+        state = Mock(clock=lambda: next(ticks) / 100, random=Mock(uniform=max), declare=lambda *_: ())
+        with patch("coord.client.recipes.workers.queue.steps.read_head", read):
+            return [step.lasting_s for step in islice(Getter(state, b"q/").find(), 4)]
 
-        await opened[0].put("q/old", b"")
-        began_at = trio.current_time()
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(write)
-            with trio.move_on_after(4) as waiting:
-                await run(opened[0]._driver, steps(node.revision + 1))
-        assert (None if waiting.cancelled_caught else round(trio.current_time() - began_at)) == ends_after_s
-
-    run_scenario(scenario)
+    assert lasting_of_waits(math.inf) == pytest.approx([0, 0.04, 0.1, 0.1])
+    assert lasting_of_waits(5) == [0, 0, 0, 0]
 
 
 def test_a_get_offers_fewer_items_if_the_node_allows_few_operations() -> None:
