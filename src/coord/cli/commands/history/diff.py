@@ -27,8 +27,7 @@ def _diff(line: Parsed, settings: Settings) -> None:
         for page in diff_pages(client, prefix, before, after):
             after = page.to_revision
             counts.update(map(kind_of, page.changes))
-            for change in page.changes:
-                output.row(change_line(change), change_object(change))
+            output.rows(page.changes, change_line, change_object)
     words = f"From revision {before} to {after}: {counts_text(counts) or 'nothing has changed'}."
     output.end([words], from_revision=before, to_revision=after)
 

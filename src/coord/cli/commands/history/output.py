@@ -8,9 +8,8 @@ from __future__ import annotations
 import sys
 from base64 import b64encode
 from collections import Counter
-from itertools import takewhile
-from operator import eq
-from typing import Any, Final
+from collections.abc import Callable, Sequence
+from typing import Any, Final, TypeVar
 
 from coord.cli.global_flags import Settings
 from coord.cli.output.jsonl import text_field
@@ -19,6 +18,8 @@ from coord.cli.stdio import report_ignored, show
 from coord.client.admin.history import KeyChange
 from coord.tools.quoting import quote
 from coord.types import KeyValue
+
+Item = TypeVar("Item")
 
 _SHOWN_BYTES: Final = 80
 _CONTEXT_BYTES: Final = 20
@@ -41,13 +42,20 @@ class Output:
 
     def row(self, line: str, fields: dict[str, Any]) -> None:
         """Add one row: `line` is its text form and `fields` its JSON form, in which keys and values are still bytes."""
-        self.has_rows = True
+        self.rows([None], lambda _: line, lambda _: fields)
+
+    def rows(
+        self, items: Sequence[Item], line_of: Callable[[Item], str], fields_of: Callable[[Item], dict[str, Any]]
+    ) -> None:
+        """Add a row for each item, and compute only the form that is printed."""
+        self.has_rows |= bool(items)
         if self.is_text:
-            show(text_lines([line]))
+            show(text_lines(map(line_of, items)))
         elif self._is_json:
-            self._objects.append(self._encoded(fields))
+            self._objects += (self._encoded(fields_of(item)) for item in items)
         else:
-            self._show(fields, [])
+            for item in items:
+                self._show(fields_of(item), [])
 
     def end(self, words: list[str], **summary: Any) -> None:
         """Finish the output with the sentences `words`, or in JSON with `summary` and any buffered rows."""
@@ -73,10 +81,18 @@ def value_text(value: bytes, other: bytes = b"") -> str:
     """Return a value in quotes. A long value is cut to an excerpt around its first difference from `other`."""
     if len(value) <= _SHOWN_BYTES:
         return quote(value)
-    equal_bytes = sum(takewhile(bool, map(eq, value, other)))
-    begin = max(0, equal_bytes - _CONTEXT_BYTES)
+    begin = max(0, _equal_bytes(value, other) - _CONTEXT_BYTES)
     end = begin + _SHOWN_BYTES
     return f"{'…' if begin else ''}{quote(value[begin:end])}{'…' if end < len(value) else ''} ({len(value)} bytes)"
+
+
+def _equal_bytes(one: bytes, other: bytes) -> int:
+    """Return the length of the common prefix. A loop over the bytes would take most of the command's time."""
+    size = min(len(one), len(other))
+    if one[:size] == other[:size]:
+        return size
+    difference = int.from_bytes(one[:size]) ^ int.from_bytes(other[:size])
+    return size - (difference.bit_length() + 7) // 8
 
 
 def kind_of(change: KeyChange) -> str:

@@ -43,8 +43,7 @@ def _revert(line: Parsed, settings: Settings) -> None:
         raise bad_arguments("--one-key needs a key", "for example: coord revert --to 1200 --one-key cfg/port")
     with settings.client() as client:
         plan = _plan(client, line, prefix)
-    for change in plan.changes.values():
-        output.row(change_line(change), change_object(change))
+    output.rows(list(plan.changes.values()), change_line, change_object)
     for key in plan.leased:
         output.row(f"leased   {quote(key)}  is left alone", {"change": "leased", "key": key})
     for entry in sorted(plan.left_alone):
