@@ -234,7 +234,7 @@ class JsonGateway(ABC):
         if (call := self._calls.get(stream)) is not None:
             _begin_stream(call)
             for message in messages:
-                call.response.write(b'{"result":' + message + b"}\n")
+                call.response.write(b"".join((b'{"result":', message, b"}\n")))
 
     def begin_message(self, stream: int, size_bytes: int, *, is_answer: bool) -> None:
         if (call := self._calls.get(stream)) is not None:

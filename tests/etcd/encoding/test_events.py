@@ -13,6 +13,7 @@ import pytest
 from coord.codec import encode
 from coord.etcd.encoding.json import JsonEncoding
 from coord.etcd.encoding.protobuf import ProtobufEncoding
+from coord.etcd.encoding.varint import TAGGED_MAX, Tagged, varint
 from coord.etcd.services.unary import key_value
 
 NODE: Any = SimpleNamespace(context=(11, 2, 5), member_id=5)
@@ -30,7 +31,8 @@ DELETE = [b"k", 0, 7, 0, 0, b""]
 def test_events_equal_those_of_the_generic_encoder(encoding: Any) -> None:
     events = [[0, put, before] for put in PUTS for before in (None, put)] + [[1, DELETE, None], [1, DELETE, PUTS[-1]]]
     generic = [[kind, key_value(record), before and key_value(before)] for kind, record, before in events]
-    assert list(encoding.events(9, [0, 300], events)) == [
+    runs = [encoding.event_items(some) for some in (events[:1], events[1:7], events[7:])]
+    assert list(encoding.events(9, [0, 300], runs)) == [
         encoding.write("WatchResponse", [encoding.header(9), watch_id, False, False, 0, "", False, generic])
         for watch_id in (0, 300)
     ]
@@ -53,10 +55,18 @@ def python_calls(work: Callable[[], object]) -> int:
     return events.count("call")
 
 
-@pytest.mark.parametrize(("encoding", "calls_max"), [(ProtobufEncoding(NODE), 7), (JsonEncoding(NODE), 2)])
-def test_an_event_takes_few_calls_however_many_watches_get_it(encoding: Any, calls_max: int) -> None:
+@pytest.mark.parametrize(("encoding", "calls_max"), [(ProtobufEncoding(NODE), 0), (JsonEncoding(NODE), 1)])
+def test_an_event_takes_few_calls(encoding: Any, calls_max: int) -> None:
     def calls(count: int) -> int:
-        return python_calls(lambda: list(encoding.events(9, range(10), [[0, PUTS[1], None]] * count)))
+        return python_calls(lambda: encoding.event_items([[0, PUTS[1], None]] * count))
 
     calls(1)  # fills the caches
+    calls(1)  # and again, in case one of them was full and has been emptied
     assert calls(101) - calls(1) <= calls_max * 100
+
+
+def test_the_memory_for_encoded_numbers_is_limited() -> None:
+    field = Tagged(b"\x20")
+    for number in range(1, 3 * TAGGED_MAX + 1):
+        assert field[number] == b"\x20" + varint(number)
+    assert len(field) == TAGGED_MAX

@@ -76,3 +76,12 @@ def test_an_empty_store_loads() -> None:
     rig.reload()
     assert rig.machine.revision == 1
     run(type(rig.machine)(rig.backend).load())
+
+
+def test_history_stops_at_a_revision_that_is_too_large() -> None:
+    rig = Rig()
+    for values in ([b""] * 3, [b""] * 3, [bytes(1024), b""], [bytes(1024), b"", b""], [b""]):
+        assert rig.write(TXN, [], [[1, [b"%d" % number, value]] for number, value in enumerate(values)], []).ok
+    found = list(rig.machine.history(1, rig.machine.revision, with_previous=False, count=3))
+    assert [(revision, len(events)) for revision, events in found] == [(2, 3), (3, 3), (4, 2), (5, 0)]
+    assert {previous for _, events in found for *_, previous in events} == {None}

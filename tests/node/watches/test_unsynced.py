@@ -8,6 +8,9 @@ import pytest
 import trio
 
 from coord.errors import ApiError
+from coord.mvcc.index.key_index import KeyIndex
+from coord.mvcc.index.watch_index import WatchIndex
+from coord.mvcc.revisions import history
 from coord.node.node import Node
 from coord.protocol.ops import Method, Op
 from coord.testing.sim.node import SimClient, SimHost
@@ -171,5 +174,59 @@ def test_compaction_cancels_only_the_unsynced_watcher_that_it_overtakes() -> Non
         await trio.sleep(1)
         assert [2, [old], 8, ""] in client.notifications
         assert revisions(client, new) == [9, 10, 11]
+
+    play(scenario)
+
+
+async def put_at_once(client: SimClient, keys: list[bytes], value: bytes = b"") -> None:
+    await client.write(Op.TXN, [[], [[int(Op.PUT), [key, value]] for key in keys], []])
+
+
+def calls_of(monkeypatch: pytest.MonkeyPatch, owner: Any, name: str) -> list[Any]:
+    calls = []
+    honest = getattr(owner, name)
+
+    def counted(*arguments: Any) -> Any:
+        calls.append(arguments)
+        return honest(*arguments)
+
+    monkeypatch.setattr(owner, name, counted)
+    return calls
+
+
+def test_catching_up_reads_only_what_is_sent_and_matches_a_revision_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def scenario(host: SimHost, node: Node) -> None:
+        writer = SimClient(node)
+        for _ in range(20):
+            await put_at_once(writer, [b"k%d" % number for number in range(10)], bytes(2_000))
+        read = calls_of(monkeypatch, history, "head_at")
+        matched = calls_of(monkeypatch, WatchIndex, "match")
+        searched = calls_of(monkeypatch, KeyIndex, "position_at")
+        reader = SlowClient(node)
+        one = await watch(reader, b"k", b"l", 2)
+        await trio.sleep(1)
+        # The fourth revision is the one that finds the client slow.
+        assert revisions(reader, one) == [2, 3, 4]
+        assert (len(read), len(matched), len(searched)) == (40, 4, 0)
+
+    play(scenario)
+
+
+def test_a_watch_that_begins_or_ends_within_a_revision_gets_only_its_keys() -> None:
+    async def scenario(host: SimHost, node: Node) -> None:
+        keys = [b"c", b"b", b"d"]
+        await put_at_once(SimClient(node), keys)
+        for key, range_end, wanted in (
+            (b"b", b"", [b"b"]),
+            (b"c", b"", [b"c"]),
+            (b"d", b"\0", [b"d"]),
+            (b"a", b"d", [b"c", b"b"]),
+            (b"b", b"e", keys),
+            (b"a", b"b", []),
+        ):
+            reader = SimClient(node)
+            await watch(reader, key, range_end, 2)
+            await trio.sleep(1)
+            assert [event[1][0] for note in reader.notifications if note[0] == 0 for event in note[3]] == wanted
 
     play(scenario)

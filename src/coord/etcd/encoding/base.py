@@ -56,7 +56,7 @@ class Encoding(Protocol):
     def pairs(self, records: Iterable[bytes]) -> bytes:
         """Encode a run of items for the `kvs` of a `RangeResponse`, from records in coord's storage format."""
 
-    def event_items(self, events: Iterable[Message]) -> bytes:
+    def event_items(self, events: Sequence[Message]) -> bytes:
         """Encode a run of items for the `events` of a `WatchResponse`, from the decoded events of coord's protocol."""
 
     def around_items(self, field: Field) -> tuple[bytes, bytes]:
@@ -65,5 +65,5 @@ class Encoding(Protocol):
     def around_message(self, field: Field | None, size_bytes: int) -> tuple[bytes, bytes]:
         """Return the bytes that open and close a message nested in `field`, or a top-level one if `field` is None."""
 
-    def events(self, revision: int, watches: Sequence[int], events: Message) -> Iterator[bytes]:
-        """Yield one encoded `WatchResponse` for each id in `watches`, with `events` as in `event_items`."""
+    def events(self, revision: int, watches: Sequence[int], runs: Sequence[bytes]) -> Iterator[bytes]:
+        """Yield one encoded `WatchResponse` for each id in `watches`. `runs` are results of `event_items`."""

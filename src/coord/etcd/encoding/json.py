@@ -33,7 +33,7 @@ _BITS: Final = {
 }
 _DIGITS_MAX: Final = 32
 _BRACES: Final = re.compile(rb'["\\{}]')
-_PAIR: Final = b'{"key":"%b","create_revision":"%d","mod_revision":"%d","version":"%d"%b}'
+_NUMBERS: Final = b'","create_revision":"%d","mod_revision":"%d","version":"%d'
 _BLANKS: Final = b" \t\r\n"
 
 
@@ -90,8 +90,17 @@ class JsonEncoding:
     def pairs(self, records: Iterable[bytes]) -> bytes:
         return b",".join(map(_pair, map(decode_trusted, records)))
 
-    def event_items(self, events: Iterable[Message]) -> bytes:
-        return b",".join(map(_event, events))
+    def event_items(self, events: Sequence[Message]) -> bytes:
+        return b",".join(
+            [
+                _pair(
+                    record,
+                    b'{"type":"DELETE","kv":' if is_delete else b'{"kv":',
+                    b"}" if before is None else _pair(before, b',"prev_kv":', b"}"),
+                )
+                for is_delete, record, before in events
+            ]
+        )
 
     def around_items(self, field: Field) -> tuple[bytes, bytes]:
         return b'"%b":[' % field.name.encode(), b"]"
@@ -99,12 +108,12 @@ class JsonEncoding:
     def around_message(self, field: Field | None, size_bytes: int) -> tuple[bytes, bytes]:
         return b"{" if field is None or field.is_repeated else b'"%b":{' % field.name.encode(), b"}"
 
-    def events(self, revision: int, watches: Sequence[int], events: Message) -> Iterator[bytes]:
-        """Yield one `WatchResponse` for each watch id. The events are encoded only once, and shared by all."""
-        items = self.event_items(events)
+    def events(self, revision: int, watches: Sequence[int], runs: Sequence[bytes]) -> Iterator[bytes]:
+        parts = [b","] * (2 * len(runs) - 1)
+        parts[::2] = runs
         for watch_id in watches:
             head = self.write("WatchResponse", [self.header(revision), watch_id]).removesuffix(b"}")
-            yield b'%b,"events":[%b]}' % (head, items)
+            yield b"".join((head, b',"events":[', *parts, b"]}"))
 
 
 def from_object(name: str, value: Mapping[str, Any]) -> Message:
@@ -318,21 +327,21 @@ def _bytes(field: Field, item: str) -> bytes:
 # ---- writing
 
 
-def _pair(record: Message) -> bytes:
-    """Encode a decoded record as a `KeyValue`. Ranges consist of these, and `_write` takes four times as long."""
+def _pair(record: Message, before: bytes = b"", after: bytes = b"") -> bytes:
+    """Encode a decoded record as a `KeyValue`, between other bytes. `_write` takes five times as long."""
     key, create, mod, version, lease, value = record
-    if not (create and version):
-        return orjson.dumps(_write("KeyValue", key_value(record)))  # a deleted key, whose zeros are left out
-    end = b',"value":"%b"' % b2a_base64(value, newline=False) if value else b""
-    if lease:
-        end += b',"lease":"%d"' % lease
-    return _PAIR % (b2a_base64(key, newline=False), create, mod, version, end)
-
-
-def _event(event: Message) -> bytes:
-    is_delete, record, before = event
-    previous = b"" if before is None else b',"prev_kv":' + _pair(before)
-    return b'{%b"kv":%b%b}' % (b'"type":"DELETE",' if is_delete else b"", _pair(record), previous)
+    return b"".join(
+        (
+            before,
+            b'{"key":"',
+            b2a_base64(key, newline=False),
+            _NUMBERS % (create, mod, version) if version else b'","mod_revision":"%d' % mod,
+            b'","value":"' if value else b"",
+            b2a_base64(value, newline=False),
+            b'","lease":"%d"}' % lease if lease else b'"}',
+            after,
+        )
+    )
 
 
 def _write(name: str, values: Sequence[Any]) -> dict[str, Any]:

@@ -372,9 +372,7 @@ class ProtobufEncoding:
     def around_message(self, field: Field | None, size_bytes: int) -> tuple[bytes, bytes]:
         return b"" if field is None else varint(field.number << 3 | 2) + varint(size_bytes), b""
 
-    def events(self, revision: int, watches: Sequence[int], events: Message) -> Iterator[bytes]:
-        """Yield one `WatchResponse` for each watch id. The events are encoded only once, and shared by all."""
-        tail = write_events(events)
+    def events(self, revision: int, watches: Sequence[int], runs: Sequence[bytes]) -> Iterator[bytes]:
         header = self.write_header_only(revision)
         for watch_id in watches:
-            yield b"%b\x10%b%b" % (header, varint(watch_id), tail) if watch_id else header + tail
+            yield b"".join((header, b"\x10" + varint(watch_id) if watch_id else b"", *runs))

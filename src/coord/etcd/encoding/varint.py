@@ -5,6 +5,8 @@ from __future__ import annotations
 from typing import Final
 
 _UINT64: Final = 1 << 64
+TAGGED_MAX: Final = 1_024
+"""How many numbers one `Tagged` remembers."""
 
 
 def varint(value: int) -> bytes:
@@ -26,3 +28,22 @@ def varint(value: int) -> bytes:
 
 
 _SMALL: Final = tuple(bytes((value,)) for value in range(0x80))
+
+
+class Tagged(dict[int, bytes]):
+    """Maps a number to a field's tag followed by that number, which is the field's value or length.
+
+    Lengths, versions and leases repeat among records, and a lookup is several times as fast as encoding them again.
+    0 maps to no bytes, because protobuf leaves out empty fields.
+    """
+
+    __slots__ = ("_tag",)
+
+    def __init__(self, tag: bytes) -> None:
+        self._tag = tag
+
+    def __missing__(self, number: int) -> bytes:
+        if len(self) >= TAGGED_MAX:
+            self.clear()
+        self[number] = encoded = self._tag + varint(number) if number else b""
+        return encoded

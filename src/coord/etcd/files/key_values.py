@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator, Sequence
 from struct import Struct
 from typing import Final
 
-from coord.codec import decode_trusted
+from coord.codec import array_head, decode_trusted
 from coord.errors import DecodeError
+from coord.etcd.encoding.pairs import write_records
 from coord.etcd.encoding.protobuf import read
 from coord.etcd.encoding.varint import varint
 from coord.mvcc.records import encode_record, encode_tombstone
@@ -57,27 +58,14 @@ def record_of(row: bytes, value: bytes) -> tuple[int, bytes]:
     return revision << 32 | sub, encode_record(key, create, revision, version, lease, content)
 
 
-def rows_of(keys: Iterable[bytes], records: Iterable[bytes]) -> Iterator[tuple[bytes, bytes]]:
-    """Convert stored coord records to rows of etcd's `key` bucket.
-
-    The protobuf is encoded by hand, in half the time of `protobuf.write`, because a node does this while it also serves
-    clients.
-    """
-    for stored, record in zip(keys, records, strict=True):
+def rows_of(keys: Sequence[bytes], records: Sequence[bytes]) -> Iterator[tuple[bytes, bytes]]:
+    """Convert stored coord records to rows of etcd's `key` bucket."""
+    decoded = decode_trusted(b"".join((array_head(len(records)), *records)))
+    for stored, (key, _, _, version, _, _), pair in zip(keys, decoded, write_records(decoded), strict=True):
         # Build the same bytes as `row_key` would. coord's storage key has a 4-byte sub-revision, so pad it to etcd's 8
         # bytes.
-        row = b"%b_\0\0\0\0%b" % (stored[:8], stored[8:])
-        key, create, mod, version, lease, content = decode_trusted(record)
-        value = b"\x0a%b%b" % (varint(len(key)), key)
-        if version:
-            modified = varint(mod)
-            created = modified if create == mod else varint(create)
-            value = b"%b\x10%b\x18%b\x20%b" % (value, created, modified, varint(version))
-            if content:
-                value += b"\x2a%b%b" % (varint(len(content)), content)
-            yield row, value + b"\x30" + varint(lease) if lease else value
-        else:
-            yield row + _DELETE, value
+        row = stored[:8] + b"_\0\0\0\0" + stored[8:]
+        yield (row, pair) if version else (row + _DELETE, b"\x0a" + varint(len(key)) + key)
 
 
 def read_key_value(data: bytes) -> tuple[bytes, int, int, int, bytes]:

@@ -29,6 +29,8 @@ _BUCKETS: Final = b"alarm auth authRoles authUsers cluster key lease members mem
 """The buckets that every snapshot must have, because etcd exits if one is missing. The membership buckets stay empty
 here, and are filled by etcd's restore."""
 _CHUNK_BYTES: Final = 1 << 20
+_BATCH_BYTES: Final = 1 << 16
+"""How much is converted at once. A batch that stays in the processor's cache is converted faster."""
 
 
 @define
@@ -95,7 +97,7 @@ def write_view(view: View, file: File, rest: Pause = no_pause) -> None:
     """Write a view of the store into a new file that `etcdctl snapshot restore` accepts. Implements `Translate`."""
     rows = _Rows(BoltWriter(file))
     for name in CONTENT:
-        for keys, values in batches(view.pairs(name)):
+        for keys, values in batches(view.pairs(name), _BATCH_BYTES):
             check_values(name, keys, values)
             rows.put(name, keys, values)
             rest()

@@ -36,6 +36,9 @@ EVENTS_JOINED_BYTES: Final = MIB
 """Events of consecutive revisions are merged into one `WatchResponse` until it exceeds this size. Many clients refuse
 messages above 4 MiB."""
 _SENT_AT_ONCE_BYTES: Final = 256 * KIB
+_RUN_EVENTS: Final = 64
+"""Collected events are encoded once there are this many. Thousands of decoded events would keep the garbage collector
+busy, and would not stay in the processor's cache."""
 _NO_ID: Final = -1
 _EVENTS: Final = 7
 """The position of the field `events` in the value list of a `WatchResponse`."""
@@ -88,6 +91,8 @@ class WatchStream(StreamHandler):
         self._revision = 0
         self._events: list[Message] = []
         """The events collected for the watches in `_ids`. They are sent as one message per watch at the next flush."""
+        self._runs: list[bytes] = []
+        """The events that were collected before those in `_events`, and are encoded already."""
         self._event_bytes = 0
         self._backlog: deque[Iterator[bytes]] = deque()
         """Responses that are held back by back pressure. Each item is an iterator that encodes its messages on
@@ -216,6 +221,8 @@ class WatchStream(StreamHandler):
             self._revision = revision
             self._events += rest[0]
             self._event_bytes += len(notification)
+            if len(self._events) >= _RUN_EVENTS:
+                self._encode_run()
         elif kind == Notification.PROGRESS:
             self._respond(revision, [one for one in ids if self._starts.get(one, 0) <= revision])
         elif revision > 0:
@@ -245,8 +252,14 @@ class WatchStream(StreamHandler):
         etcd merges revisions too, and clients read merged messages faster.
         """
         if self._events:
-            events, self._events, self._event_bytes = self._events, [], 0
-            self._queue(self.connection.encoding.events(self._revision, self._ids, events))
+            self._encode_run()
+        if self._runs:
+            runs, self._runs, self._event_bytes = self._runs, [], 0
+            self._queue(self.connection.encoding.events(self._revision, self._ids, runs))
+
+    def _encode_run(self) -> None:
+        self._runs.append(self.connection.encoding.event_items(self._events))
+        self._events = []
 
     def _queue(self, messages: Iterator[bytes]) -> None:
         if not self._end_reason:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from typing import Final
 
-from coord.codec import decode_trusted
+from coord.codec import decode_trusted, head_at, uint
 from coord.mvcc.apply_result import RawEvent
 from coord.mvcc.backend import Backend, Position
 from coord.mvcc.index.key_index import MOD, KeyIndex, State
@@ -17,6 +17,7 @@ Stored = tuple[int, int, bytes]
 """`(revision, sub, record)`."""
 
 LOAD_SLICE_RECORDS: Final = 2_500
+ANY_COUNT: Final = 1 << 63
 _PUT: Final = int(EventType.PUT)
 _DELETE: Final = int(EventType.DELETE)
 
@@ -66,19 +67,37 @@ def load_records(backend: Backend, index: KeyIndex, leases: LeaseTable, revision
         leases.move(key, 0, lease)
 
 
-def events_of(records: Iterable[Stored], index: KeyIndex) -> Iterator[tuple[int, list[RawEvent]]]:
-    """Yield `(revision, events)` for each revision of these records."""
-    current = 0
+def events_of(
+    records: Iterable[Stored], index: KeyIndex, *, with_previous: bool = True, count: int = ANY_COUNT
+) -> Iterator[tuple[int, list[RawEvent]]]:
+    """Yield `(revision, events)` for each revision of these records.
+
+    With `with_previous=False`, the events do not say where the previous record of their key is, which saves a search.
+    S39: a revision can have any size. One with more than about `count` records, counted as in `read_slice`, is yielded
+    without events, and is the last.
+    """
+    current = weight = 0
+    created_now = b""
     events: list[RawEvent] = []
     for mod, _, record in records:
         if mod != current:
             if events:
                 yield current, events
             current = mod
+            created_now = uint(mod)
             events = []
-        key, create, _, version, _, _ = decode_trusted(record)
-        previous = None if create == mod else index.position_at(key, mod - 1)
-        events.append((key, _PUT if version else _DELETE, record, previous))
+            weight = 0
+        elif weight >= count:
+            yield current, []
+            return
+        weight += 1 + (len(record) >> 10)
+        # Decoding the record would copy its value. The key comes first, and then the create revision, 0 for a delete.
+        length, start = head_at(record, 1)
+        end = start + length
+        key = record[start:end]
+        has_previous = with_previous and not record.startswith(created_now, end)
+        previous = index.position_at(key, mod - 1) if has_previous else None
+        events.append((key, _PUT if record[end] else _DELETE, record, previous))
     if events:
         yield current, events
 

@@ -19,6 +19,7 @@ from coord.types import EventType
 
 _EVENTS_HEAD = b"\x84" + uint(int(Notification.EVENTS))
 _EVENTS_HEAD_FRAGMENT = b"\x85" + uint(int(Notification.EVENTS))
+_EVENT_HEADS = {int(kind): b"\x83" + uint(int(kind)) for kind in EventType}
 _TRUE = b"\xf5"
 _FALSE = b"\xf4"
 
@@ -103,10 +104,11 @@ class Delivery:
         size = 0
         for _, kind, record, previous in changes:
             before = self.machine.backend.read(*previous) if with_previous and previous is not None else NULL
-            size += 2 + len(record) + len(before)
+            event = _EVENT_HEADS[kind] + record + before
+            size += len(event)
             if size > WATCH_FRAGMENT_BYTES and events:
                 break
-            events.append(b"".join((b"\x83\x00" if kind == EventType.PUT else b"\x83\x01", record, before)))
+            events.append(event)
         return events
 
     def send(

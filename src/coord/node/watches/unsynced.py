@@ -7,6 +7,7 @@ after which its watches return to the scans.
 
 from __future__ import annotations
 
+from bisect import bisect
 from collections.abc import Callable, Iterable, Sequence
 from itertools import islice
 
@@ -15,9 +16,11 @@ from attrs import define, field
 from coord.limits import (
     WATCH_CATCH_UP_REVISIONS,
     WATCH_CATCH_UP_WATCHES,
+    WATCH_MATCHES_MAX,
     WATCH_REVISION_RECORDS_MAX,
     WATCH_SLICE_RECORDS,
 )
+from coord.mvcc.apply_result import RawEvent
 from coord.mvcc.index.watch_index import WatchIndex
 from coord.mvcc.machine import StateMachine
 from coord.mvcc.slicing import Steps
@@ -26,6 +29,28 @@ from coord.node.watches.delivery import Delivery, receivers_of
 from coord.node.watches.large_revisions import Transfers
 from coord.node.watches.revision_scan import WHOLE, find_spans
 from coord.node.watches.watcher import Watch
+from coord.protocol.intervals import interval
+
+
+class _Matcher:
+    """Matches revisions to the watches of one scan."""
+
+    def __init__(self, watches: Sequence[Watch]) -> None:
+        self._index: WatchIndex[Watch] = WatchIndex()
+        for watch in watches:
+            self._index.add(watch.key, watch.range_end, watch)
+        self._bounds = sorted({bound for watch in watches for bound in interval(watch.key, watch.range_end) if bound})
+        self._at_once_max = WATCH_MATCHES_MAX // len(watches)
+
+    def receivers(self, changes: list[RawEvent]) -> dict[Sink, dict[Watch, list[RawEvent]]] | None:
+        """Return what `receivers_of` does, for a revision that fits into a scan."""
+        if 1 < len(changes) <= self._at_once_max:
+            keys = [change[0] for change in changes]
+            if bisect(self._bounds, min(keys)) == bisect(self._bounds, max(keys)):
+                # No watch begins or ends among these keys, so a watch that wants one of them wants all.
+                by_sink = receivers_of(changes[:1], self._index.match) or {}
+                return {sink: dict.fromkeys(watches, changes) for sink, watches in by_sink.items()}
+        return receivers_of(changes, self._index.match)
 
 
 @define
@@ -171,17 +196,19 @@ class UnsyncedWatchers:
         Return the last revision sent, and the watches that stopped before it. A watch stops when its client is slow.
         Otherwise it would overflow the connection's hard buffer limit, and would do so again after each reconnect.
         """
-        index: WatchIndex[Watch] = WatchIndex()
-        for watch in share:
-            index.add(watch.key, watch.range_end, watch)
+        matcher = _Matcher(share)
         held: set[Watch] = set()
-        revisions, rest = self.machine.events_from((first, 0), last, WATCH_REVISION_RECORDS_MAX)
-        self.delivery.work += sum([len(changes) for _, changes in revisions])
-        for revision, changes in revisions:
-            is_cut = rest is not None and rest[0] == revision
-            if revision != revisions[0][0] and (is_cut or self.delivery.work >= work_max):
-                return revision - 1, held
-            by_sink = None if is_cut else receivers_of(changes, index.match)
+        delivery = self.delivery
+        with_previous = any(watch.prev_kv for watch in share)
+        # The history is read one revision at a time, so that nothing is read in vain when the clients become slow.
+        for revision, changes in self.machine.history(
+            first, last, with_previous=with_previous, count=WATCH_REVISION_RECORDS_MAX
+        ):
+            size = 0
+            for change in changes:
+                size += len(change[2])
+            delivery.work += len(changes) + (size >> 10) if changes else WATCH_REVISION_RECORDS_MAX
+            by_sink = matcher.receivers(changes) if changes else None
             if by_sink is None:
                 waiting = [watch for watch in share if watch.next_revision <= revision and watch not in held]
                 self._stop_at(revision, waiting, held)
@@ -191,14 +218,18 @@ class UnsyncedWatchers:
                 wanted = {
                     one: some for one, some in all_wanted.items() if one.next_revision <= revision and one not in held
                 }
-                slow, large = self.delivery.deliver(sink, revision, wanted)
+                slow, large = delivery.deliver(sink, revision, wanted)
+                if not (slow or large):
+                    continue
                 held.update(slow)
                 for watch in slow:
                     watch.next_revision = revision
                 self._stop_at(revision, large, held)
                 for watch in large:
                     self.transfers.add(watch, revision, WHOLE, has_previous=revision > self.machine.compact_revision)
-        return (last if rest is None else rest[0] - 1), held
+            if delivery.work >= work_max or len(held) == len(share):
+                return revision, held
+        return last, held
 
     def _stop_at(self, revision: int, watches: Iterable[Watch], held: set[Watch]) -> None:
         for watch in watches:
