@@ -330,12 +330,14 @@ def _bytes(field: Field, item: str) -> bytes:
 def _pair(record: Message, before: bytes = b"", after: bytes = b"") -> bytes:
     """Encode a decoded record as a `KeyValue`, between other bytes. `_write` takes five times as long."""
     key, create, mod, version, lease, value = record
+    if not (create and version):  # a deleted key, whose zeros are left out
+        return before + orjson.dumps(_write("KeyValue", key_value(record))) + after
     return b"".join(
         (
             before,
             b'{"key":"',
             b2a_base64(key, newline=False),
-            _NUMBERS % (create, mod, version) if version else b'","mod_revision":"%d' % mod,
+            _NUMBERS % (create, mod, version),
             b'","value":"' if value else b"",
             b2a_base64(value, newline=False),
             b'","lease":"%d"}' % lease if lease else b'"}',
