@@ -10,6 +10,7 @@ import trio
 from coord.errors import ApiError
 from coord.mvcc.index.key_index import KeyIndex
 from coord.mvcc.index.watch_index import WatchIndex
+from coord.mvcc.machine import StateMachine
 from coord.mvcc.revisions import history
 from coord.node.node import Node
 from coord.protocol.ops import Method, Op
@@ -186,9 +187,9 @@ def calls_of(monkeypatch: pytest.MonkeyPatch, owner: Any, name: str) -> list[Any
     calls = []
     honest = getattr(owner, name)
 
-    def counted(*arguments: Any) -> Any:
+    def counted(*arguments: Any, **options: Any) -> Any:
         calls.append(arguments)
-        return honest(*arguments)
+        return honest(*arguments, **options)
 
     monkeypatch.setattr(owner, name, counted)
     return calls
@@ -228,5 +229,28 @@ def test_a_watch_that_begins_or_ends_within_a_revision_gets_only_its_keys() -> N
             await watch(reader, key, range_end, 2)
             await trio.sleep(1)
             assert [event[1][0] for note in reader.notifications if note[0] == 0 for event in note[3]] == wanted
+
+    play(scenario)
+
+
+def test_a_scan_serves_all_connections_and_pauses_after_its_share_of_work(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("coord.node.watches.unsynced.WATCH_REVISION_RECORDS_MAX", 4)
+
+    async def scenario(host: SimHost, node: Node) -> None:
+        writer = SimClient(node)
+        for _ in range(20):
+            await writer.put(b"unwatched", bytes(3_100))
+        await writer.put(b"k", b"")
+        readers = [SimClient(node), SimClient(node)]
+        for reader in readers:
+            reader.slow = True
+        ids = [await watch(reader, b"k", b"", 2) for reader in readers]
+        scans = calls_of(monkeypatch, StateMachine, "history")
+        for reader in readers:
+            reader.slow = False
+        await trio.sleep(1)
+        # A turn may do 16 units of work, and a record of 3 KiB counts as four.
+        assert [first for _, first, _ in scans] == [2, 6, 10, 14, 18, 22]
+        assert list(map(revisions, readers, ids)) == [[22], [22]]
 
     play(scenario)
