@@ -13,6 +13,7 @@ from coord.mvcc.index.watch_index import WatchIndex
 from coord.mvcc.machine import StateMachine
 from coord.mvcc.revisions import history
 from coord.node.node import Node
+from coord.node.watches import unsynced
 from coord.protocol.ops import Method, Op
 from coord.testing.sim.node import SimClient, SimHost
 from tests.node.conftest import play
@@ -239,7 +240,7 @@ def test_a_scan_serves_all_connections_and_pauses_after_its_share_of_work(monkey
     async def scenario(host: SimHost, node: Node) -> None:
         writer = SimClient(node)
         for _ in range(20):
-            await writer.put(b"unwatched", bytes(3_100))
+            await writer.put(b"unwatched", bytes(1_100))
         await writer.put(b"k", b"")
         readers = [SimClient(node), SimClient(node)]
         for reader in readers:
@@ -249,8 +250,50 @@ def test_a_scan_serves_all_connections_and_pauses_after_its_share_of_work(monkey
         for reader in readers:
             reader.slow = False
         await trio.sleep(1)
-        # A turn may do 16 units of work, and a record of 3 KiB counts as four.
-        assert [first for _, first, _ in scans] == [2, 6, 10, 14, 18, 22]
+        # A turn may do 16 units of work. The two watches count as two, and so does a record of 1 KiB.
+        assert [first for _, first, _ in scans] == [2, 9, 16]
         assert list(map(revisions, readers, ids)) == [[22], [22]]
+
+    play(scenario)
+
+
+def test_a_revision_with_too_many_matches_is_sent_in_slices(monkeypatch: pytest.MonkeyPatch) -> None:
+    for module in ("unsynced", "delivery"):
+        monkeypatch.setattr(f"coord.node.watches.{module}.WATCH_MATCHES_MAX", 6)
+
+    async def scenario(host: SimHost, node: Node) -> None:
+        client = SimClient(node)
+        for count in (3, 5):
+            await put_at_once(client, [b"k%d" % number for number in range(count)])
+        client.slow = True
+        ids = [await watch(client, b"k", b"l", 2) for _ in range(2)]
+        matched = calls_of(monkeypatch, unsynced, "receivers_of")
+        sliced = calls_of(monkeypatch, unsynced, "find_spans")
+        client.slow = False
+        await trio.sleep(1)
+        # Three keys for two watches are just within the limit, so only the first of them is matched.
+        assert [len(changes) for changes, _ in matched] == [1, 5]
+        assert [revision for _, revision, _ in sliced] == [3]
+        assert [revisions(client, one) for one in ids] == [[2, 3], [2, 3]]
+
+    play(scenario)
+
+
+def test_finding_a_large_revision_counts_as_work(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Otherwise one turn could read the start of a different large revision for each watch."""
+    monkeypatch.setattr("coord.node.watches.unsynced.WATCH_REVISION_RECORDS_MAX", 20)
+
+    async def scenario(host: SimHost, node: Node) -> None:
+        client = SimClient(node)
+        for _ in range(6):
+            await put_at_once(client, [b"k%d" % number for number in range(21)])
+        client.slow = True
+        ids = [await watch(client, b"k0", b"", start) for start in range(2, 8)]
+        scans = calls_of(monkeypatch, StateMachine, "history")
+        client.slow = False
+        assert node.watches.unsynced.feed(node.revision)
+        assert [first for _, first, _ in scans] == [2, 3, 4, 5]
+        await trio.sleep(1)
+        assert [revisions(client, one) for one in ids] == [list(range(start, 8)) for start in range(2, 8)]
 
     play(scenario)
