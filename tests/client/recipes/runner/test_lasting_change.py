@@ -68,3 +68,16 @@ def test_a_stream_of_brief_keys_does_not_hide_one_that_lasts():
 def test_skipped_keys_do_not_fill_the_buffer_of_the_watch(monkeypatch):
     monkeypatch.setattr("coord.client.core.subscriptions.WATCH_BUFFER_BYTES_MAX", 1000)
     assert seconds_until_the_wait_ends(", ".join([BRIEF] * 100), lasting_s=0.015) is None
+
+
+def test_an_ordinary_wait_ends_even_for_a_key_that_is_gone_already():
+    def steps(since):
+        yield AwaitChange(b"q/", since, b"q0")
+
+    async def scenario(node, network, opened):
+        since = await opened[0].put("q/new", b"")
+        await opened[0].delete("q/new")
+        with trio.fail_after(1):
+            await run(opened[0]._driver, steps(since))
+
+    run_scenario(scenario)

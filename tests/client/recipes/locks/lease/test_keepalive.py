@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterator
 from contextlib import AsyncExitStack, contextmanager
 from random import Random
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 import trio
@@ -18,7 +19,7 @@ from coord.client.client import Client, connect
 from coord.client.recipes.locks.lease import keepalive
 from coord.client.recipes.locks.lease.deadline import LeaseDeadline
 from coord.client.sync import threads
-from coord.errors import LockLost, Unavailable
+from coord.errors import LockLost, PermissionDenied, Unavailable
 from coord.protocol.cluster_ids import restored_id
 from coord.protocol.ops import Method
 from tests.client.recipes.blocking_rig import a_client, served, wait_until
@@ -333,3 +334,25 @@ def test_an_idle_session_wakes_its_client_once_a_second(monkeypatch: pytest.Monk
             assert len(reviews) == 3
 
     lives(MachineNode(), work)
+
+
+def test_a_review_takes_note_of_a_new_ttl_and_never_makes_a_busy_loop() -> None:
+    now = [0.0]
+    renewals = keepalive.Renewals(clock := lambda: now[0])
+    renewals.add(one := BareSession(clock, 1, 0.0, 10))
+    renewals.answered([one], 0.0, [(1, 20)])
+    renewals.note_review()
+    assert (renewals.long_stall_s(), renewals.pause_s()) == (20 / 5, keepalive.POLL_S)
+    now[0] = 2 * keepalive.POLL_S
+    assert renewals.pause_s() == 0.001
+    assert (renewals.pop_all(), renewals.long_stall_s()) == ([one], math.inf)
+
+
+def test_a_refusal_of_an_open_renewal_is_noted_on_its_sessions_that_are_in_danger() -> None:
+    renewals = keepalive.Renewals(clock := lambda: 6.0)
+    for lease, ttl_s in enumerate((10, 60, 10), 1):
+        renewals.add(BareSession(clock, lease, 0.0, ttl_s))
+    call = Mock(refusal=PermissionDenied("no"), is_write=False, code=Method.LEASE_KEEP_ALIVE, arguments=[[1, 2]])
+    core = Mock(_open_calls=lambda: [call])
+    keepalive.KeepAlive._find_refusals(Mock(_renewals=renewals, _driver=Mock(core=core)))
+    assert [bool(one.refusal) for one in renewals.sessions()] == [True, False, False]

@@ -10,6 +10,7 @@ import pytest
 import trio
 
 from coord.client.client import connect
+from coord.client.recipes.workers.partitions.aio import _Follower
 from coord.codec import encode
 from coord.errors import PermissionDenied, ResourceExhausted
 from coord.protocol.ops import Method, Op
@@ -180,4 +181,28 @@ def test_a_worker_that_starts_on_some_partitions_goes_on_to_take_the_rest() -> N
         await trio.sleep(5)
         assert len(group.owners) == 120
 
+    run(test)
+
+
+def test_a_burst_of_changes_makes_a_worker_look_at_its_group_once(monkeypatch) -> None:
+    looks = []
+    follow = _Follower.next
+
+    async def counted(follower):
+        await follow(follower)
+        looks.append(follower)
+
+    async def test(nursery):
+        group = Group(nursery)
+        await group.join(0)
+        assert looks
+        start, _ = looks[0]._worker.interval
+        looks.clear()
+        for number in range(4):
+            group.node.guarded(None, Op.PUT, [start + b"unknown-%d" % number, b""])
+            await trio.sleep(0.01)
+        await trio.sleep(1)
+        assert len(looks) == 1
+
+    monkeypatch.setattr(_Follower, "next", counted)
     run(test)
