@@ -65,7 +65,6 @@ class Pause:
     seconds: float
 
 
-@define(eq=False)
 class AwaitWake:
     """A step that makes a recipe sleep until another recipe of the same client calls `wake`."""
 

@@ -173,9 +173,9 @@ class Isolation:
         def precede(owner: type, name: str, first: Callable[[Any], None]) -> None:
             method = getattr(owner, name)
 
-            def both(self: object, *arguments: object) -> object:
+            def both(self: object, *arguments: object, **options: object) -> object:
                 first(self)
-                return method(self, *arguments)
+                return method(self, *arguments, **options)
 
             patch(owner, name, both)
 
