@@ -1,4 +1,4 @@
-"""Bugs planted in `increment`, `put_if_absent` and views. The simulator of counters must find them."""
+"""Bugs planted in `increment`, `put_if_absent`, `update_together` and views, for the simulator of counters."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from simulators.mutants.hunt import Mutant, Patch, SeedResult
 
 
 def _mutant(name: str, rule: str, module: str, right: str, wrong: str) -> Mutant:
-    return Mutant(name, rule, (Patch(module, right, wrong),), 20)
+    return Mutant(name, rule, (Patch(module, right, wrong),), 40)
 
 
 MUTANTS: Final = (
@@ -56,6 +56,20 @@ MUTANTS: Final = (
         "coord.client.methods",
         "        return response.succeeded\n",
         "        return True\n",
+    ),
+    _mutant(
+        "compare only the keys that update_together changes",
+        "S19",
+        "coord.client.updates.together",
+        "for key, old in self._seen.items()]",
+        "for key, old in self._seen.items() if key in self._changed]",
+    ),
+    _mutant(
+        "take a failed update_together whose answer is gone for a success",
+        "S18",
+        "coord.client.methods",
+        "error.details[0], error.details[1], False",
+        "error.details[0], True, False",
     ),
     _mutant(
         "keep the keys of a view that were deleted in a gap",

@@ -22,6 +22,7 @@ ROWS = {
     "the keys that a transaction": "TXN_SCANNED_KEYS_SPARE",
     "the values that a transaction copies": "ENTRY_COPIED_BYTES_MAX",
     "the puts of one": "PUTS_AT_ONCE_MAX",
+    "the keys of one `update_together`": "client.updates.together:KEYS_MAX",
     "the keys that one `revert`": "REVERT_KEYS_MAX",
     "all open imports": "IMPORT_BYTES_MAX",
     "a [counter]": "client.updates.counter_values:DIGITS_MAX",

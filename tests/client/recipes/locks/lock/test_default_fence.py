@@ -30,6 +30,7 @@ WRITES = {
     "delete": lambda client, **fence: client.delete("k", **fence),
     "delete_response": lambda client, **fence: client.delete_response("k", **fence),
     "update": lambda client, **fence: client.update("k", lambda _: b"1", **fence),
+    "update_together": lambda client, **fence: client.update_together(["k"], lambda _: [b"1"], **fence),
     "increment": lambda client, **fence: client.increment("k", **fence),
     "increment with a TTL": lambda client, **fence: client.increment("l", ttl=60, **fence),
     "txn": lambda client, **fence: client.txn(then=[op.put("k", b"1")], **fence),
@@ -116,7 +117,7 @@ def test_the_default_is_never_a_guard(write):
     run_scenario(scenario)
 
 
-@pytest.mark.parametrize("name", [name for name in WRITES if "queue" not in name])
+@pytest.mark.parametrize("name", [name for name in WRITES if "queue" not in name and name != "update_together"])
 def test_a_given_fence_stays_a_guard(name):
     """The guard lets a holder save its work although a quota is used up."""
 

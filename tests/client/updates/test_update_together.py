@@ -1,0 +1,149 @@
+"""`update_together` changes several keys at one revision."""
+
+from __future__ import annotations
+
+from contextlib import AsyncExitStack
+from functools import partial
+
+import pytest
+import trio
+import trio.testing
+
+from coord import DELETE
+from coord.errors import AnswerGone, DeadlineExceeded, QuotaExceeded
+from coord.testing import open_cluster
+from tests.client.updates.rig import add_one, before_write, delay, gather, is_tidy, requests_of, scenario
+
+once = partial(scenario, versions=[7])
+
+
+def add_to_all(values):
+    return [add_one(value) for value in values]
+
+
+@once()
+async def test_changed_values_are_written_at_one_revision_and_keep_their_leases(node, network, client):
+    lease = (await client.lease_grant(60)).id
+    await client.put_many({"kept": b"k", "gone": b"g", "changed": b""}, lease=lease)
+    seen = []
+    revision = await client.update_together(
+        ["new", "kept", b"gone", "changed", "absent", "never"],
+        lambda values: seen.append(values) or (b"", b"k", DELETE, b"c", None, DELETE),
+    )
+    assert seen == [[None, b"k", b"g", b"", None, None]]
+    stored = {
+        pair.key: (pair.value, pair.lease, pair.mod_revision == revision)
+        async for pair in client.range("", prefix=True)
+    }
+    assert stored == {b"new": (b"", 0, True), b"kept": (b"k", lease, False), b"changed": (b"c", lease, True)}
+    assert is_tidy(client)
+
+
+@once(2)
+async def test_a_change_of_a_key_that_is_only_read_repeats_the_call_without_another_read(node, network, client, other):
+    before_write(client, 1, partial(other.put, "source", b"late"))
+    made = requests_of(client)
+    await client.update_together(["source", "copy"], lambda values: [values[0], values[0] or b"early"])
+    assert (made, (await client.get("copy")).value) == (["txn"] * 3, b"late")
+
+
+@once()
+async def test_mistakes_are_refused_and_change_nothing(node, network, client):
+    await client.put("b", b"")
+    for keys, change, error, words in [
+        ("ab", add_to_all, TypeError, "keys must be a list, not str"),
+        ({"a", "b"}, add_to_all, TypeError, "not set"),
+        ([], add_to_all, ValueError, "1 to 64 keys, but got 0"),
+        ([f"k{number}" for number in range(65)], add_to_all, ValueError, "but got 65"),
+        (["a", "b", b"b"], add_to_all, ValueError, "b'b' is given twice"),
+        (["a", "b"], lambda _: None, TypeError, "a value for each key, not None"),
+        (["a", "b"], lambda _: [b"1"], ValueError, "got 2 values.*returned 1"),
+        (["a", "b"], lambda _: [b"1", None], TypeError, r"b'b', which exists.*coord\.DELETE"),
+        (["a", "b"], lambda _: [b"1", "text"], TypeError, "bytes"),
+    ]:
+        with pytest.raises(error, match=words):
+            await client.update_together(keys, change)
+    assert [(pair.key, pair.version) async for pair in client.range("", prefix=True)] == [(b"b", 1)]
+    assert is_tidy(client)
+
+
+@once()
+async def test_callers_take_turns_with_each_other_and_with_update_in_whatever_order_they_name_the_keys(
+    node, network, client
+):
+    delay(client, 0.001)
+    made = requests_of(client)
+    began = trio.current_time()
+    together = [partial(client.update_together, keys, add_to_all) for keys in (["a", "b"], ["b", "a"], ["c", "b"])]
+    await gather(*[*together, partial(client.update, "b", add_one)] * 20)
+    assert len(made) <= 2 * 80
+    assert trio.current_time() - began < 0.5
+    assert [pair.value async for pair in client.range("", prefix=True)] == [b"40", b"80", b"20"]
+    assert is_tidy(client)
+
+
+@once(2)
+async def test_a_lost_race_makes_the_client_pace_itself_at_the_keys_that_it_wrote(node, network, client, other):
+    before_write(client, 1, partial(other.put, "a", b"5"))
+    await client.update_together(["a", "b"], lambda values: [add_one(values[0]), None])
+    for key, always_reads in (("a", True), ("b", False)):
+        made = requests_of(client)
+        await gather(*[partial(client.update, key, add_one)] * 3)
+        assert (made.count("range") == 3) == always_reads
+
+
+@once(2)
+async def test_a_write_whose_answer_is_gone_is_repeated_only_if_it_has_failed(node, network, client, other):
+    async def lose_answer(succeeded):
+        await other.put("a", b"10")
+        raise AnswerGone("too large", 99, succeeded)
+
+    before_write(client, 1, partial(lose_answer, False))
+    await client.update_together(["a"], add_to_all)
+    assert (await client.get("a")).value == b"11"
+    before_write(client, 1, partial(lose_answer, True))
+    assert await client.update_together(["a"], add_to_all) == 99
+    assert (await client.get("a")).value == b"10"
+
+
+@once(2)
+async def test_no_write_begins_after_the_timeout(node, network, client, other):
+    async def win_slowly():
+        await other.put("b", b"100")
+        await trio.sleep(2)
+
+    before_write(client, 1, win_slowly)
+    with pytest.raises(DeadlineExceeded, match="within 1 s"):
+        await client.update_together(["a", "b"], add_to_all, timeout=1)
+    assert await client.get("a") is None
+    assert is_tidy(client)
+
+
+def on_cluster(test):
+    """Run a test with a simulated node, which counts operations and keeps quotas as a real one does."""
+
+    async def main():
+        async with open_cluster(1) as cluster, cluster.client("one") as client, cluster.client("two") as other:
+            await test(client, other)
+
+    def run():
+        trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0))
+
+    run.__name__ = test.__name__
+    return run
+
+
+@on_cluster
+async def test_all_64_keys_fit_under_fences_and_no_fence_lets_them_exceed_a_quota(client, other):
+    keys = [f"data/{number:02}" for number in range(64)]
+    await other.quota_set("data/", keys_max=64)
+    async with AsyncExitStack() as stack:
+        for number in range(2):
+            session = await stack.enter_async_context(client.session())
+            lock = await stack.enter_async_context(session.lock(f"lock{number}"))
+            before_write(client, 1, partial(other.put, keys[-1], b"100"))
+            await client.update_together(keys, add_to_all)
+            assert [(await other.get(key)).value for key in keys[-2:]] == [b"%d" % (number + 1), b"101"]
+            for fence in (None, lock):
+                with pytest.raises(QuotaExceeded):
+                    await client.update_together([*keys[1:], "data/more"], add_to_all, fence=fence)
