@@ -47,6 +47,31 @@ async def test_a_change_of_a_key_that_is_only_read_repeats_the_call_without_anot
     assert (made, (await client.get("copy")).value) == (["txn"] * 3, b"late")
 
 
+@once(2)
+async def test_under_a_fence_a_failed_write_still_reads_the_keys_if_they_are_few(node, network, client, other):
+    async with client.lock("lock"):
+        await trio.sleep(1)
+        before_write(client, 1, partial(other.put, "a", b"5"))
+        made = requests_of(client)
+        await client.update_together(["a", "b"], add_to_all)
+        assert made == ["txn"] * 3
+
+
+@once()
+async def test_a_call_that_gets_no_turn_at_a_later_key_times_out_and_frees_the_earlier_ones(node, network, client):
+    before_write(client, 1, partial(trio.sleep, 3))
+    waiting = [partial(client.update, "b", add_one)] * 2
+
+    async def late():
+        await trio.sleep(0.1)
+        with pytest.raises(DeadlineExceeded):
+            await client.update_together(["a", "b"], add_to_all, timeout=0.5)
+        await client.update("a", add_one, timeout=0.01)
+
+    assert (await gather(*waiting, late))[-1] is None
+    assert [pair.value async for pair in client.range("", prefix=True)] == [b"1", b"2"]
+
+
 @once()
 async def test_mistakes_are_refused_and_change_nothing(node, network, client):
     await client.put("b", b"")
