@@ -387,6 +387,7 @@ def hunt(seed: int, setting: str) -> SeedResult:
                 drawn.kinds = ("semaphore",)
                 drawn.programs = 4
             drawn.faults = OWNERS
+            drawn.margin_s = 0  # a longer lease would expire in fewer faults
             drawn.tracks = 3
             drawn.seconds = 20.0
             report = recipe_sim.run(seed, plan=drawn)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from typing import Final
 
 import trio
@@ -12,10 +13,10 @@ from coord.client import clock, op
 from coord.client.client import Client
 from coord.client.recipes.locks.lock.aio import Lock
 from coord.client.recipes.session.aio import Session
-from coord.errors import CoordError, LockTimeout, LockUnreachable
+from coord.errors import CoordError, LockLost, LockTimeout, LockUnreachable
 from coord.testing.cluster import Cluster
 from simulators.nodes.scenarios import Scenario
-from simulators.programs.beliefs import Belief, Observer
+from simulators.programs.beliefs import Belief, Margin, Observer
 
 TTL_S: Final = 5
 LOCK: Final = "lock"
@@ -54,6 +55,46 @@ async def an_acknowledgement_is_late(cluster: Cluster) -> None:
         observer.running["next"] = "next"
         observer.enter(Belief(lock, LOCK, "lock", "next"))
     assert not observer.violations, observer.violations[0]
+
+
+async def a_holder_takes_its_margin_to_stop(cluster: Cluster) -> None:
+    """S24: nobody owns for a margin after the holder was told, whether or not its link comes back meanwhile."""
+    for heals in (False, True):
+        await _cut_off_with_margin(cluster, f"{HOLDER}{int(heals)}", heals=heals)
+
+
+async def _cut_off_with_margin(cluster: Cluster, holder: str, *, heals: bool) -> None:
+    margin_s = 4 * TTL_S
+    observer = Observer(lambda what, **fields: None, running={holder: holder, "next": "next"})
+    held = trio.Event()
+    told_at: list[float] = []
+
+    async def hold() -> None:
+        async with cluster.client() as client, client.session(TTL_S, margin=margin_s) as session:
+            with suppress(LockLost):
+                async with session.lock(LOCK) as lock:
+                    observer.enter(Belief(lock, LOCK, "lock", holder, margin=Margin(margin_s, session.lease_deadline)))
+                    held.set()
+                    try:
+                        await trio.sleep_forever()
+                    finally:
+                        told_at.append(trio.current_time())
+                        if heals:
+                            cluster.heal()
+                        with trio.CancelScope(shield=True):
+                            await trio.sleep(margin_s)
+
+    program = cluster.launch(holder, hold)
+    await held.wait()
+    await cluster.advance(TTL_S)
+    for name in cluster.names:
+        cluster.cut(holder, name)
+        cluster.cut(name, holder)
+    async with cluster.client() as client, client.session(TTL_S) as other, other.lock(LOCK, wait=2 * margin_s) as lock:
+        observer.enter(Belief(lock, LOCK, "lock", "next"))
+        assert not observer.violations, observer.violations[0]
+        assert trio.current_time() >= told_at[0] + margin_s, "the holder was told late"
+    await program.ended.wait()
 
 
 async def the_holders_machine_sleeps(cluster: Cluster) -> None:
@@ -286,6 +327,7 @@ SCENARIOS: Final[dict[str, Scenario]] = {
     for scenario in (
         an_acknowledgement_is_late,
         the_holders_machine_sleeps,
+        a_holder_takes_its_margin_to_stop,
         a_retried_write_is_answered_from_the_record,
         the_node_of_a_session_stalls,
         a_wait_that_times_out_leaves_no_key,

@@ -98,6 +98,14 @@ async def test_a_late_answer_has_no_namespace(cluster, root, client):
     assert (await client.get("k")).key == b"k"
 
 
+@scene("ann")
+async def test_a_session_has_its_margin(cluster, root, client):
+    async with client.session(5, margin=20) as session, session.lead("primary") as leadership:
+        await trio.sleep(30)
+        assert 0 < leadership.remaining_s < session.ttl_s == 5
+        assert (await root.lease_time_to_live(session.lease)).granted_ttl_s == 25
+
+
 @scene("root")
 async def test_the_past_and_the_lists(cluster, root, client):
     first = await client.put("d/a", b"1")

@@ -198,6 +198,19 @@ def test_the_command_ends_before_the_lease_when_coord_lock_is_stopped(
         assert "lock 'stopped' is lost" in said
 
 
+@pytest.mark.parametrize(("verb", "words"), [("lock", ["margin"]), ("elect", ["margin", "me"])])
+def test_a_margin_lengthens_the_lease_and_the_time_to_stop(
+    node: NodeProcess, client: BlockingClient, verb: str, words: list[str]
+) -> None:
+    script = "trap 'sleep 0.5; exit 3' TERM; echo $$; while :; do sleep 0.02; done"
+    with Running(node, *words, "--ttl=3", "--margin=1m", *command(script), verb=verb) as running:
+        running.begun()
+        (key,) = contenders(client, "margin")
+        assert client.lease_time_to_live(int(key.rpartition(b"/")[2], 16)).granted_ttl_s == 63
+        client.delete(key)
+        assert running.ended()[0] == 3
+
+
 def test_the_command_ends_when_the_lock_is_lost(node: NodeProcess, client: BlockingClient) -> None:
     with Running(node, "lost", "--ttl=60", *command(POLITE)) as running:
         process = running.begun()

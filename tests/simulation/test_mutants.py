@@ -74,7 +74,7 @@ QUICK = {
 FOUND = [
     *((list_name, find(list_name, name)) for list_name, names in QUICK.items() for name in names),
     *read_lists(("simulators.mutants.rollback", "simulators.mutants.lost_disks", "simulators.mutants.entries")),
-    *read_lists(("simulators.mutants.starts", "simulators.mutants.fences")),
+    *read_lists(("simulators.mutants.starts", "simulators.mutants.fences", "simulators.mutants.margins")),
 ]
 IN_CI = dict(FOUND)
 """The last of each list. That shows that its simulator can still fail."""

@@ -63,6 +63,8 @@ def test_dashes_after_the_first_word_of_the_command_are_refused(start: str, comm
         ("--permits=1 --shared", "cannot be combined"),
         ("--permits=0", "at least 1"),
         ("--permits -1", "at least 1"),
+        ("--margin=-1", "0 or more seconds"),
+        ("--ttl=2 --margin=8999999999", "at most 9000000000 seconds"),
     ],
 )
 def test_wrong_flags_are_refused_before_connecting(flags: str, why: str) -> None:

@@ -9,8 +9,8 @@ import pytest
 import coord
 from coord.client.recipes.locks.election.sync import BlockingLeadership
 from coord.client.sync.client import BlockingClient
-from coord.errors import ClientClosed
-from tests.client.recipes.blocking_rig import a_client, ended, in_thread, served, wait_until
+from coord.errors import ClientClosed, LeadershipLost
+from tests.client.recipes.blocking_rig import ManualClock, a_client, ended, in_thread, served, wait_until
 
 
 @pytest.mark.slow
@@ -38,6 +38,29 @@ def test_one_process_runs_the_function_again_after_a_loss_and_then_the_next_one(
             ended(thread)
         assert (its_errors, errors) == ([], [])
         assert [name for name, _ in begun] == ["a", "a", "b"]
+
+
+def test_during_the_margin_a_thread_has_lost_and_its_key_stays() -> None:
+    clock = ManualClock()
+
+    @coord.elected("primary", ttl=10, margin=20)
+    def serve(client: BlockingClient, leadership: BlockingLeadership) -> None:
+        assert [node.rig.machine.lease_ttl(lease) for lease in node.leases_left] == [30]
+        assert leadership.remaining_s == 9
+        clock.advance(client, 9)
+        assert leadership.lost.is_set()
+        assert leadership.remaining_s == 0
+        with pytest.raises(LeadershipLost):
+            client.put("late", b"")
+        assert client.get(leadership.key) is not None
+        raise KeyError("stopped")
+
+    with served() as (node, listener), a_client(listener, clock=clock) as client:
+        with pytest.raises(KeyError, match="stopped"):
+            serve(client)
+        assert node.leases_left == []
+        with client.session(10, margin=20).again() as session:
+            assert (session.ttl_s, node.rig.machine.lease_ttl(session.lease)) == (10, 30)
 
 
 def test_an_error_of_the_function_propagates() -> None:

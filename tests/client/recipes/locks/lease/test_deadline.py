@@ -6,7 +6,7 @@ import os
 
 import pytest
 
-from coord.client.recipes.locks.lease.deadline import LeaseDeadline, margin_s
+from coord.client.recipes.locks.lease.deadline import LeaseDeadline, safety_margin_s
 from coord.errors import SessionLost
 from coord.types import LeaseId
 
@@ -27,7 +27,7 @@ def a_lease_deadline(sent_at: float = 50.0, ttl_s: int = 10) -> tuple[LeaseDeadl
 
 @pytest.mark.parametrize(("ttl_s", "margin"), [(1, 0.3), (3, 0.3), (10, 1.0), (60, 6.0)])
 def test_the_margin_is_a_tenth_and_at_least_300_ms(ttl_s: int, margin: float) -> None:
-    assert margin_s(ttl_s) == pytest.approx(margin)
+    assert safety_margin_s(ttl_s) == pytest.approx(margin)
 
 
 def test_the_deadline_counts_from_the_first_send_and_not_from_the_answer() -> None:
