@@ -1,4 +1,4 @@
-"""A session's margin gives its holders time to stop. In virtual time, on a node with a real state machine."""
+"""A session's margin gives its holders time to stop (S24). In virtual time, on a node with a real state machine."""
 
 from __future__ import annotations
 
