@@ -30,7 +30,7 @@ from tests.simulation.conftest import Reports
 
 SEEDS = range(len(KINDS))
 MORE = long_run(range(1000, 1000 + COVERAGE_SEEDS))
-RARE = {"ownerships lost", "sessions lost", "stops within a margin", "resigned"}
+RARE = {"ownerships lost", "sessions lost", "resigned"}
 """Too rare for so few seeds. The command expects them over many seeds."""
 
 

@@ -10,8 +10,10 @@ import trio
 import coord
 from coord.client.client import Client
 from coord.client.recipes.locks.election.aio import Leadership
+from coord.client.recipes.locks.lease.deadline import LeaseDeadline
 from coord.errors import LeadershipLost, LockLost
 from coord.limits import LEASE_TTL_S_MAX
+from coord.types import LeaseId
 from tests.client.recipes.async_rig import ONE, run_scenario
 from tests.client.recipes.machine_node import MachineNode
 from tests.client.trio_fakes import Network
@@ -35,6 +37,26 @@ def test_a_margin_lengthens_the_lease_and_changes_no_timer(caplog: pytest.LogCap
 
     run_scenario(scenario)
     assert not caplog.records
+
+
+def test_a_slow_grant_is_renewed_before_the_session_begins() -> None:
+    async def scenario(node: MachineNode, network: Network, opened: list[Client]) -> None:
+        async def resume() -> None:
+            await trio.sleep(3)
+            network.resume(ONE)
+
+        network.stop(ONE)
+        network.nursery.start_soon(resume)
+        async with opened[0].session(6, margin=60) as session:
+            assert session.remaining_s == pytest.approx(5.4, abs=0.1)
+        assert session.remaining_s == 0
+
+    run_scenario(scenario)
+
+
+def test_the_remaining_time_is_not_negative_if_the_deadline_passes_while_it_is_read() -> None:
+    times = iter([9.0, 11.0])
+    assert LeaseDeadline(lambda: next(times), LeaseId(7), expires_at=10.0).remaining_s == 0
 
 
 def test_during_the_margin_the_leadership_is_lost_and_its_key_stays() -> None:
