@@ -49,6 +49,7 @@ def test_a_slow_grant_is_renewed_before_the_session_begins() -> None:
         network.nursery.start_soon(resume)
         async with opened[0].session(6, margin=60) as session:
             assert session.remaining_s == pytest.approx(5.4, abs=0.1)
+            assert node.renewals == [[session.lease]]
         assert session.remaining_s == 0
 
     run_scenario(scenario)
