@@ -72,6 +72,34 @@ async def test_a_call_that_gets_no_turn_at_a_later_key_times_out_and_frees_the_e
     assert [pair.value async for pair in client.range("", prefix=True)] == [b"1", b"2"]
 
 
+@once(2)
+async def test_a_repeated_call_forgets_what_it_wanted_to_write_before(node, network, client, other):
+    before_write(client, 1, partial(other.put, "owner", b"other"))
+    await client.update_together(["owner", "note"], lambda values: values if values[0] else [b"me", b"mine"])
+    assert [pair.value async for pair in client.range("", prefix=True)] == [b"other"]
+
+
+@once()
+async def test_a_call_that_gets_its_turn_too_late_for_a_write_frees_it_and_fails_at_its_deadline(node, network, client):
+    delay(client, 0.05)
+    began = trio.current_time()
+
+    async def late():
+        await trio.sleep(0.01)
+        with pytest.raises(DeadlineExceeded):
+            await client.update_together(["a", "b"], add_to_all, timeout=1.7)
+        return trio.current_time() - began
+
+    async def look():
+        await trio.sleep(1.5)
+        return is_tidy(client)
+
+    # Each of these calls has the turn at `b` for 0.2 s.
+    outcomes = await gather(late, look, *[partial(client.update_together, ["b"], add_to_all)] * 7)
+    assert outcomes[:2] == [pytest.approx(1.71, abs=0.01), True]
+    assert await client.get("a") is None
+
+
 @once()
 async def test_mistakes_are_refused_and_change_nothing(node, network, client):
     await client.put("b", b"")
