@@ -18,7 +18,7 @@ PRINTED = (
     r"one host at a time\n",
     r"the dump\n",
     rf"key jobs/nightly/{KEY}, token \d+\nexit status 3\n",
-    r"SUCCESS\n\nOK\n",
+    r"OK\n1\n",
     r"somebody has it\n"
     rf"NAME .*\njobs/nightly +holds +coord.* {KEY}\n",
     r"beside other readers\ntwo hosts at a time\n",
@@ -48,4 +48,4 @@ def test_the_page_runs_unchanged(client_shell: Shell) -> None:
     left = client_shell.run("coord get --prefix '' --keys-only; coord lease list")
     # The teams of other tests share this cluster, and their leases may still live.
     left = left.replace("you do not have permission to list all leases, so only your own are shown (0 of 0)\n", "")
-    assert left == "builds\n\nimages~coord-queue\n\njobs/last\n\nfound 0 leases\n"
+    assert left == "builds\n\nimages~coord-queue\n\njobs/last\n\njobs/runs\n\nfound 0 leases\n"

@@ -13,6 +13,7 @@ from coord.errors import (
     ConnectionCause,
     ConnectionFailed,
     DeadlineExceeded,
+    FenceLost,
     Kind,
     NodeError,
     OutcomeUnknown,
@@ -180,6 +181,8 @@ def describe_error(error: ApiError | ClientError) -> tuple[str, str]:
         return error.text, f"the oldest revision that can still be read is {oldest}" if oldest else ""
     if isinstance(error, OutcomeUnknown):
         return error.text, "the request may have been applied: check that before you send it again"
+    if isinstance(error, FenceLost):
+        return error.text, "the write was refused: its lock is no longer held, or is in another namespace or cluster"
     if isinstance(error, DeadlineExceeded):
         return "context deadline exceeded", f"{error.text}; to wait longer, raise --command-timeout"
     if isinstance(error, ConnectionFailed):
