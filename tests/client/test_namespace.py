@@ -48,6 +48,19 @@ async def test_counters_and_put_if_absent(cluster, root, client):
     assert [(await root.get(key)).value for key in ("app/n", "app/once")] == [b"3", b"1"]
 
 
+@scene("ann")
+async def test_a_put_into_a_queue_with_a_condition(cluster, root, client):
+    queue = client.queue("q")
+    parts = {"when": [coord.version("cursor") == 0], "then": [op.put("cursor", b"1")]}
+    async with client.lock("a") as one, client.lock("b") as other:
+        assert [await queue.put(b"order", fence=[one, other], **parts) for _ in range(2)] == [True, False]
+        fences = [one.export(), other.export()]
+    with pytest.raises(FenceLost):
+        await queue.put(b"late", fence=fences, **parts)
+    (item,) = (await root.range_response("app/q/", prefix=True)).kvs
+    assert (item.value, item.mod_revision) == (b"order", (await root.get("app/cursor")).mod_revision)
+
+
 @scene("root")
 async def test_keys_ranges_and_transactions(cluster, root, client):
     await client.put_many({"a": b"1", "b": b"2", b"\xff": b"3"})

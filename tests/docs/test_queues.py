@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from uuid import uuid4
 
 import pytest
 
@@ -11,7 +12,7 @@ from tests.docs.test_examples import all_forms, examples
 from tests.docs.test_jobs import printed_by
 
 pytestmark = pytest.mark.slow
-WORKER, THREADS, OPERATOR, GETTER = (code for _, code in examples("python", "docs/queues.md"))
+WORKER, THREADS, PRODUCER, OPERATOR, GETTER = (code for _, code in examples("python", "docs/queues.md"))
 
 
 @pytest.mark.parametrize("code", all_forms(GETTER))
@@ -22,6 +23,12 @@ def test_get_takes_the_item(code, access):
 @pytest.mark.parametrize("code", all_forms(WORKER))
 def test_the_queue_gives_a_failed_item_again(code, access):
     assert printed_by(code, access) == "b'7.png' 1\nb'7.png' 2\n"
+
+
+@pytest.mark.parametrize("code", all_forms(PRODUCER))
+def test_a_bill_is_queued_once(code, access):
+    own_key = f"billed/{uuid4()}"  # the forms of the program share a node
+    assert printed_by(code.replace("billed/ann/may", own_key), access) == "True\nFalse\n"
 
 
 def test_a_pool_of_threads_works_on_an_item(access):

@@ -61,6 +61,7 @@ QUICK = {
     "simulators.mutants.progress": ("be ready by a round that is not applied",),
     "simulators.mutants.slow_disks": ("hand over after one slow write", "begin a new term while votes are synced"),
     "simulators.mutants.jobs": ("delete an item after an error",),
+    "simulators.mutants.producers": ("take a used id for a false condition",),
     "simulators.mutants.scripted": (
         "drop the rest of a compare's line",
         "drop a second transaction",

@@ -1,0 +1,35 @@
+"""Bugs in a queue's put with `when` and `then`."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from simulators.mutants.hunt import Mutant, Patch, SeedResult
+
+
+def _mutant(name: str, finds: str, old: str, new: str) -> Mutant:
+    return Mutant(name, "recipes", (Patch("coord.client.recipes.workers.queue.steps", old, new),), 12, 0, finds)
+
+
+MUTANTS: Final = (
+    _mutant("put an item whatever its condition", "has the orders", "unused + when", "unused"),
+    _mutant("put an item without its fences", "an effect of fence", "fence=fences", "fence=None"),
+    _mutant(
+        "write a put's `then` after its item",
+        "not written together",
+        "answer = yield from ask_once(requests.txn(unused + when, writes + then, orelse, fence=fences))",
+        "answer = yield from ask_once(requests.txn(unused + when, writes, orelse, fence=fences))\n"
+        "            if answer.succeeded:\n"
+        "                yield from ask_once(requests.txn([], then, []))",
+    ),
+    _mutant("put again after an answer that is gone", "was told False", "if error.details[1]:", "if False:"),
+    _mutant("take a used id for a false condition", "its condition held", "op.txn(when=unused)", "op.txn()"),
+)
+
+
+def hunt(seed: int) -> SeedResult:
+    """Run one seed."""
+    from simulators.programs.producer_sim import run, short_plan
+
+    report = run(seed, plan=short_plan(seed))
+    return SeedResult(report.lines, "\n".join(report.found))
