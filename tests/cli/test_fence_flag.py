@@ -78,6 +78,17 @@ def test_without_a_lock_the_flag_is_a_usage_error(line: str, key: str | None, to
     assert stderr.startswith("Error: --fence needs a lock")
 
 
+def test_a_token_may_be_as_large_as_after_a_restore(endpoint: str) -> None:
+    variables = {"COORD_ENDPOINTS": endpoint, "COORD_LOCK_KEY": "a", "COORD_LOCK_REV": str(2**63 - 1)}
+    status, _, stderr = coord("put k 1 --fence", **variables, **PATIENT)
+    assert (status, "fence lost" in stderr) == (1, True)
+
+
+def test_another_refusal_does_not_blame_the_lock(endpoint: str) -> None:
+    status, _, stderr = coord("put k 1 --lease=7", COORD_ENDPOINTS=endpoint, **PATIENT)
+    assert (status, "lease not found" in stderr, "its lock" in stderr) == (1, True, False)
+
+
 @pytest.mark.parametrize("line", ["put k 1", "del old"])
 def test_an_operation_of_a_transaction_has_no_such_flag(endpoint: str, client: BlockingClient, line: str) -> None:
     before = client.put("old", b"")

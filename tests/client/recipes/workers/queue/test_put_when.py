@@ -121,6 +121,43 @@ def test_an_answer_that_is_gone_leaves_one_item_and_a_complete_run(is_applied):
     run_scenario(scenario)
 
 
+def test_an_answer_that_is_gone_needs_no_fence():
+    async def scenario(node, _, opened):
+        fail_once(node, AnswerGone("too large", 2, True), is_applied=True)
+        assert await opened[0].queue("q").put(b"a", **FIRST) is True
+
+    run_scenario(scenario)
+
+
+def test_a_block_that_ends_while_an_answer_is_gone_no_longer_fences_the_put():
+    async def scenario(node, _, opened):
+        def end_block(guard, code, arguments):
+            node.guarded = guarded
+            lock._leave_block(None)
+            raise AnswerGone("too large", 2, False)
+
+        queue = opened[0].queue("q")
+        await queue.put(b"first")
+        async with opened[0].lock("a") as lock:
+            writes = recorded(node)
+            guarded, node.guarded = node.guarded, end_block
+            assert await queue.put(b"a", **FIRST) is True
+            assert [repr(lock.key) in repr(one) for one in writes] == [False]
+
+    run_scenario(scenario)
+
+
+def test_a_plain_put_fits_a_low_limit_of_operations_under_a_lock():
+    async def scenario(node, _, opened):
+        async with opened[0].lock("a") as lock:
+            opened[0]._driver.core.max_txn_ops = 3
+            writes = recorded(node)
+            await opened[0].queue("q").put(b"a")
+            assert list(writes[-1][0]) == [lock.key, lock.fence]
+
+    run_scenario(scenario)
+
+
 def test_an_unknown_outcome_is_not_sent_under_another_id():
     async def scenario(node, _, opened):
         fail_once(node, OutcomeUnknown("no answer"), is_applied=True)
@@ -160,6 +197,14 @@ def test_the_manual_gives_the_room_under_two_fences():
             when = [coord.version(f"k{number}") == 0 for number in range(117)]
             then = [op.put(f"k{number}", b"") for number in range(117)]
             assert await opened[0].queue("q").put(bytes(3000), delay=9, when=when, then=then, fence=fence)
+
+    run_scenario(scenario)
+
+
+def test_an_error_of_an_iterator_is_passed_on():
+    async def scenario(node, _, opened):
+        with pytest.raises(TypeError, match="a value must be bytes"):
+            await opened[0].queue("q").put(b"a", then=(op.put("k", one) for one in ["text"]))
 
     run_scenario(scenario)
 
