@@ -7,7 +7,7 @@ from functools import partial
 import pytest
 import trio
 
-from coord import DELETE
+from coord import DELETE, op, version
 from coord.client.updates.aio import Updates
 from coord.client.updates.turns import IDLE_LINES_MAX, TURN_S, Lines, Seen, Turn
 from coord.errors import AnswerGone, DeadlineExceeded, OutcomeUnknown
@@ -189,3 +189,14 @@ async def test_a_large_value_is_not_kept_for_an_idle_key(node, network, client):
     for size, is_kept in ((64, True), (65, False)):
         await client.update("n", lambda _, size=size: bytes(size))
         assert (Updates.of(client._driver).lines.cached(b"n") is not None) == is_kept
+
+
+@scenario(versions=[7])
+async def test_a_transaction_takes_its_parts_from_generators_too(node, network, client):
+    def puts(*keys):
+        return (op.put(key, b"") for key in keys)
+
+    await client.txn(then=puts("a", "b"))
+    await client.txn(when=(version(key) == 9 for key in "a"), orelse=puts("c"))
+    await client.txn(then=[op.txn(then=puts("d")), op.txn(when=[version("a") == 9], orelse=puts("e"))])
+    assert b"".join([pair.key async for pair in client.range("", prefix=True)]) == b"abcde"

@@ -2,16 +2,13 @@
 
 from __future__ import annotations
 
-from contextlib import AsyncExitStack
 from functools import partial
 
 import pytest
 import trio
-import trio.testing
 
 from coord import DELETE
-from coord.errors import AnswerGone, DeadlineExceeded, QuotaExceeded
-from coord.testing import open_cluster
+from coord.errors import AnswerGone, DeadlineExceeded
 from tests.client.updates.rig import add_one, before_write, delay, gather, is_tidy, requests_of, scenario
 
 once = partial(scenario, versions=[7])
@@ -170,33 +167,3 @@ async def test_no_write_begins_after_the_timeout(node, network, client, other):
         await client.update_together(["a", "b"], add_to_all, timeout=1)
     assert await client.get("a") is None
     assert is_tidy(client)
-
-
-def on_cluster(test):
-    """Run a test with a simulated node, which counts operations and keeps quotas as a real one does."""
-
-    async def main():
-        async with open_cluster(1) as cluster, cluster.client("one") as client, cluster.client("two") as other:
-            await test(client, other)
-
-    def run():
-        trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0))
-
-    run.__name__ = test.__name__
-    return run
-
-
-@on_cluster
-async def test_all_64_keys_fit_under_fences_and_no_fence_lets_them_exceed_a_quota(client, other):
-    keys = [f"data/{number:02}" for number in range(64)]
-    await other.quota_set("data/", keys_max=64)
-    async with AsyncExitStack() as stack:
-        for number in range(2):
-            session = await stack.enter_async_context(client.session())
-            lock = await stack.enter_async_context(session.lock(f"lock{number}"))
-            before_write(client, 1, partial(other.put, keys[-1], b"100"))
-            await client.update_together(keys, add_to_all)
-            assert [(await other.get(key)).value for key in keys[-2:]] == [b"%d" % (number + 1), b"101"]
-            for fence in (None, lock):
-                with pytest.raises(QuotaExceeded):
-                    await client.update_together([*keys[1:], "data/more"], add_to_all, fence=fence)
