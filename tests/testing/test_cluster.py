@@ -197,3 +197,22 @@ def test_a_new_cluster_has_the_newest_rules_from_its_first_call(size: int) -> No
                 await client.put(lock.key, b"")
 
     run_seeded(0, main)
+
+
+@pytest.mark.slow
+def test_a_write_may_be_as_large_as_on_a_real_node() -> None:
+    async def main() -> None:
+        async with open_cluster(3) as cluster, cluster.client() as client:
+            for size in 40_000, 1_500_000:
+                await client.put(f"{size}", bytes(size))
+            for name in cluster.names:
+                await cluster.kill(name, power=True)
+            async with trio.open_nursery() as nursery:
+                for name in cluster.names:
+                    nursery.start_soon(cluster.start, name)
+            await client.put("after the restart", bytes(50_000))
+            assert [len(kv.value) async for kv in client.range("", prefix=True)] == [1_500_000, 40_000, 50_000]
+            with pytest.raises(ApiError, match="too large"):
+                await client.put("more", bytes(1_700_000))
+
+    run_seeded(0, main)
