@@ -13,7 +13,7 @@ CPU_SECONDS_MAX = 60.0
 """CPU time for all tests of the page, which need a few seconds. Wall-clock time would depend on other processes."""
 
 
-ON_A_REAL_NODE = ("test_on_asyncio.py", "test_feed.py", "test_lost_session.py")
+ON_A_REAL_NODE = ("test_on_asyncio.py", "test_feed.py", "test_outage.py", "test_lost_session.py")
 OPTIONS = ("-p", "coord.testing.pytest_plugin", "--strict-markers", "-W", "error")
 
 
@@ -37,7 +37,7 @@ def test_the_example_tests_pass(pytester: pytest.Pytester) -> None:
 @pytest.mark.slow
 def test_the_example_tests_with_a_real_node_pass(pytester: pytest.Pytester) -> None:
     scope = "asyncio_default_fixture_loop_scope=function"
-    pytester.runpytest_subprocess(*OPTIONS, "-p", "asyncio", "-o", scope, *ON_A_REAL_NODE).assert_outcomes(passed=4)
+    pytester.runpytest_subprocess(*OPTIONS, "-p", "asyncio", "-o", scope, *ON_A_REAL_NODE).assert_outcomes(passed=5)
 
 
 def test_the_example_program_runs() -> None:
