@@ -89,7 +89,7 @@ def on_trio(code: str) -> str:
         return code.replace("asyncio.run(main())", "trio.run(main)")
     head, body = CONNECTS.split(code)
     code = f"{head.rstrip()}\n\n\ndef main() -> None:\n{textwrap.indent(body, '    ')}\n\ntrio.run(main)\n"
-    is_async = r"def (?!count_call|load_price|price|take\(stored)|with (?!api\.use)"
+    is_async = r"def (?!count_call|load_price|price|take\(stored)|with (?!api\.use|span\()"
     is_async += r"|for [\w, ]+ in (?:client\.range|watch|leaders|\w+\.changes\()"
     code = re.sub(rf"^ *(?={is_async})", r"\g<0>async ", AWAITED.sub(r"await \g<0>", code), flags=re.MULTILINE)
     return code.replace("connect_sync(", "connect(").replace("coord.Blocking", "coord.")

@@ -27,7 +27,7 @@ def test_prometheus(access: Access) -> None:
 
 
 def test_opentelemetry(access: Access) -> None:
-    (resource,) = json.loads(printed("opentelemetry", access))["resource_metrics"]
+    (resource,) = json.loads(printed("opentelemetry.metrics", access))["resource_metrics"]
     (scope,) = resource["scope_metrics"]
     numbers = {metric["name"]: metric["data"]["data_points"][0]["value"] for metric in scope["metrics"]}
     assert numbers["coord.client.calls"] == 1
