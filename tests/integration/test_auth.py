@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import os
 import re
@@ -379,6 +380,17 @@ def test_each_recipe_without_permission_is_refused_every_time(node: NodeProcess)
         ]:
             with pytest.raises(PermissionDenied, match="user 'alice'"), begin():
                 pytest.fail("alice has no permission for this name")
+
+
+def test_a_restricted_user_times_out_at_a_double_barrier_in_a_namespace(node: NodeProcess) -> None:
+    async def main() -> None:
+        async with coord.connect(node.endpoint, namespace="app/", **ALICE) as client, client.session() as session:
+            with pytest.raises(TimeoutError, match="was not entered"):
+                await session.double_barrier("step", 2, wait=0.05).__aenter__()
+            async with session.double_barrier("step", 1, wait=1e-9):
+                assert await client.get("step/party/round") is not None
+
+    asyncio.run(main())
 
 
 def test_a_lock_that_could_not_be_released_is_free_when_the_permission_is_back(node: NodeProcess) -> None:

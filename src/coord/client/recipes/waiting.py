@@ -5,7 +5,7 @@ look like an outage. There are two kinds of wait:
 
 - A wait for a queue item or a barrier ends with "nothing", which only the cluster can confirm. So when its time is up,
   it tries once, as `wait=0` does, and gives that answer or that error. `Acquisition` does that for a claim, and
-  `wait_then_ask` in `runner/bridge.py` for `get` and barriers.
+  `try_once` for `get` and barriers.
 - A wait for a lock, a leadership or a job must end on time in an outage, which leaves no room for such a try. Instead,
   `WaitLimit` lets its first try finish for as long as the cluster keeps answering.
 """
@@ -19,7 +19,8 @@ from attrs import define, field
 from coord.client.core.client_core import ClientCore
 from coord.client.core.retry import unreachable
 from coord.client.driver import Driver
-from coord.client.steps import RETRY_S
+from coord.client.recipes.runner.aio import run
+from coord.client.steps import RETRY_S, Outcome, Steps
 from coord.errors import CoordError
 from coord.runtime.loop import Event
 
@@ -98,6 +99,29 @@ async def is_refused_before(driver: Driver, has_tried: Event) -> bool:
         if all_refuse(driver.core):
             return True
         pause_s = RETRY_S
+
+
+async def try_once(driver: Driver, steps: Steps[Outcome]) -> Outcome:
+    """Run a recipe with the client's normal timeout, but give up early if no endpoint accepts a connection."""
+    began_at = driver.now()
+    has_tried = driver.loop.event()
+    outcomes: list[Outcome] = []
+    errors: list[Exception] = []
+
+    async def ask() -> None:
+        try:
+            outcomes.append(await run(driver, steps))
+        except Exception as error:
+            errors.append(error)  # the nursery would wrap the error in a group
+        has_tried.set()
+
+    async with driver.loop.nursery() as nursery:
+        nursery.start_soon(ask)
+        if await is_refused_before(driver, has_tried):
+            nursery.cancel_scope.cancel()
+    if outcomes:
+        return outcomes[0]
+    raise errors.pop() if errors else no_endpoint_reached(driver, began_at)
 
 
 def no_endpoint_reached(driver: Driver, began_at: float) -> CoordError:

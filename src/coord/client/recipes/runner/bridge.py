@@ -19,7 +19,7 @@ from typing import Any, Generic, Self, TypeVar
 from coord.client.driver import Driver
 from coord.client.recipes.runner.aio import run
 from coord.client.recipes.runner.skipped_exit import Statement, take_statement, watched_exit
-from coord.client.recipes.waiting import is_refused_before, no_endpoint_reached
+from coord.client.recipes.waiting import try_once
 from coord.client.requests import Request
 from coord.client.steps import Outcome, Steps, StepsTimeout
 from coord.client.sync import threads
@@ -295,30 +295,7 @@ def wait_then_ask(driver: BlockingDriver, steps_for: Callable[..., Steps[Outcome
     with suppress(StepsTimeout):
         return run_steps(driver, steps_for(tries_once=False), until)
     steps = steps_for(tries_once=True)
-    return driver.run(lambda on_loop: _try_once(on_loop, steps))
-
-
-async def _try_once(driver: Driver, steps: Steps[Outcome]) -> Outcome:
-    """Run a recipe with the client's normal timeout, but give up early if no endpoint accepts a connection."""
-    began_at = driver.now()
-    has_tried = driver.loop.event()
-    # The nursery would wrap the recipe's error in a group, so a future carries it out.
-    outcome: Future[Outcome] = Future()
-
-    async def ask() -> None:
-        try:
-            outcome.set_result(await run(driver, steps))
-        except Exception as error:
-            outcome.set_exception(error)
-        has_tried.set()
-
-    async with driver.loop.nursery() as nursery:
-        nursery.start_soon(ask)
-        if await is_refused_before(driver, has_tried):
-            nursery.cancel_scope.cancel()
-    if not outcome.done():
-        raise no_endpoint_reached(driver, began_at)
-    return outcome.result()
+    return driver.run(lambda on_loop: try_once(on_loop, steps))
 
 
 def run_to_end(portal: Portal, work: Callable[[], Awaitable[None]]) -> None:

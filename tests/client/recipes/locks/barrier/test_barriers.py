@@ -428,6 +428,7 @@ def test_the_history_tells_a_party_of_1_0_that_left_unseen_from_one_that_failed(
 def test_a_party_of_1_0_that_left_just_before_its_round_was_written_counts_as_finished() -> None:
     node = MachineNode()
     slow, old, last = (a_party(node, number, 3) for number in range(3))
+    last.ops_max = 2  # as in a large round, the write has no room to compare all parties
     told: dict[Party, bool] = {}
     waiting = RecipeStepper(node, live(node, slow, "finishes", set(), told))
     waiting.go_on()

@@ -26,9 +26,11 @@ The requests are linear in the parties, because an arrival or a departure wakes 
 from __future__ import annotations
 
 import json
+import math
 from collections.abc import Callable
 from contextlib import suppress
-from typing import ClassVar, Final
+from functools import partial
+from typing import Any, ClassVar, Final
 
 from attrs import define, evolve, field, frozen
 
@@ -39,9 +41,10 @@ from coord.client.recipes.locks.lease.deadline import LeaseDeadline, call_until_
 from coord.client.recipes.outages import read_with_retry
 from coord.client.requests import RangeOptions, Request
 from coord.client.responses import TxnResponse
-from coord.client.steps import AwaitChange, Steps, call
+from coord.client.steps import AwaitChange, Steps, ask_once, call
 from coord.client.txn import Key, Operation, create_revision, integer, key_bytes, mod_revision
 from coord.errors import BarrierBroken, Compacted, CoordError, NotFound, ResourceExhausted, SessionLost
+from coord.limits import MAX_TXN_OPS_DEFAULT
 from coord.protocol.locks import IF_BROKEN, IF_PASSED, contender_key, is_contender
 from coord.types import KeyValue, prefix_end
 
@@ -49,6 +52,7 @@ PARTIES_MAX: Final = 10_000
 _ROUND: Final = b"round"
 _FINISHED: Final = b"finished-"
 _REPORTS_END: Final = b"2"
+_Ask = Callable[[Request[Any]], Steps[Any]]
 
 
 @frozen
@@ -91,6 +95,10 @@ class Party:
     prefix: bytes
     parties: int
     """How many parties must arrive before the barrier lets them in."""
+    wait: float = math.inf
+    """How many seconds this party waits to enter."""
+    ops_max: int = field(default=MAX_TXN_OPS_DEFAULT, init=False)
+    """How many compares the cluster accepts in a transaction."""
     create_revision: int = field(default=0, init=False)
     outage: CoordError | None = field(default=None, init=False)
     _gathered: dict[bytes, int] = field(factory=dict, init=False)
@@ -104,7 +112,7 @@ class Party:
 
     def clone(self, lease_deadline: LeaseDeadline) -> Party:
         """Return a fresh party for the same barrier, whose key uses the given lease."""
-        return Party(lease_deadline, self.name, self.prefix, self.parties)
+        return Party(lease_deadline, self.name, self.prefix, self.parties, self.wait)
 
     @property
     def key(self) -> bytes:
@@ -118,20 +126,53 @@ class Party:
 
         Raises `SessionLost`. Whether this succeeds or fails, the caller must run `leave` to remove the key.
         """
+        yield from self._arrive(partial(call_until_lost, self))
+        ask = partial(read_with_retry, check=self.lease_deadline.check)
+        while True:
+            keys = yield from self._read(ask)
+            if (yield from self._join_if_listed(keys, ask)):
+                return
+            step = self._gather(keys)
+            if isinstance(step, AwaitChange):
+                yield step
+            else:
+                yield from call_until_lost(self, step)
+
+    def enter_or_withdraw(self) -> Steps[bool]:
+        """End a wait whose time is up: return True if the round lists this party, or else delete its key.
+
+        This neither waits nor retries, so it raises the error of an outage. The caller must still run `leave`.
+        """
+        # A short wait may have cut off this party's own writes, which must not make it look as if others were missing.
+        if not self.create_revision:
+            yield from self._arrive(ask_once)
+        while True:
+            keys = yield from self._read(ask_once)
+            if (yield from self._join_if_listed(keys, ask_once)):
+                return True
+            if not isinstance(step := self._gather(keys), AwaitChange):
+                yield from ask_once(step)
+                continue
+            # A round that has begun since the read may count on this party, and would break if it left.
+            withdrawal = requests.txn([mod_revision(self.prefix + _ROUND) == keys.round], [op.delete(self.key)], [])
+            if (yield from ask_once(withdrawal)).succeeded:
+                return False
+
+    def probe(self) -> Steps[object]:
+        """Read the barrier once, only to raise the error of an outage."""
+        return self._read(ask_once)
+
+    def _arrive(self, ask: _Ask) -> Steps[None]:
+        """Put this party's key, unless it exists."""
         put = op.put(self.key, _REPORTS_END, lease=self.lease_deadline.lease)
         try:
-            yield from call_until_lost(self, requests.txn([create_revision(self.key) == 0], [put], []))
+            yield from ask(requests.txn([create_revision(self.key) == 0], [put], []))
         except NotFound:
             self.lease_deadline.note_ended()
             self.lease_deadline.check()
             raise
-        while True:
-            keys = yield from self._read(self.lease_deadline.check)
-            if (yield from self._join_if_listed(keys)):
-                return
-            yield from self._gather(keys)
 
-    def _join_if_listed(self, keys: _Keys) -> Steps[bool]:
+    def _join_if_listed(self, keys: _Keys, ask: _Ask) -> Steps[bool]:
         """Return whether the round lists this party, and if so, remember who else is in it."""
         self.lease_deadline.check()
         self.create_revision = self.create_revision or keys.present.get(self.key, 0)
@@ -149,13 +190,13 @@ class Party:
             # compacted, the party counts as failed, which is the safe guess.
             for revision in max(self._gathered.values()), self._round:
                 with suppress(Compacted):
-                    yield from self._read(self.lease_deadline.check, revision)
+                    yield from self._read(ask, revision)
                     break
             self.lease_deadline.check()
         return True
 
-    def _gather(self, keys: _Keys) -> Steps[None]:
-        """Begin the next round if that is up to this party. Otherwise wait for a change that concerns this party."""
+    def _gather(self, keys: _Keys) -> Request[TxnResponse] | AwaitChange:
+        """Return the write that begins the next round if that is up to this party, or else the change to wait for."""
         since = keys.revision + 1
         inside = keys.still_present(keys.gathered)
         waiting = [key for key, created in keys.present.items() if keys.gathered.get(key) != created]
@@ -164,18 +205,18 @@ class Party:
         # leaves before it writes the key, the next party to complete the group does so. A party only moves forward, so
         # one that is ahead of that place never writes the key.
         if (place := waiting.index(self.key) + 1) < self.parties:
-            yield AwaitChange(self.prefix + _ROUND, since, or_else=own_delete)
-        elif inside:
-            yield evolve(keys.await_one_of(inside), or_else=own_delete)
-        elif place == self.parties:
+            return AwaitChange(self.prefix + _ROUND, since, or_else=own_delete)
+        if inside:
+            return evolve(keys.await_one_of(inside), or_else=own_delete)
+        if place == self.parties:
             listed = {key[len(self.prefix) :].decode(): keys.present[key] for key in waiting[:place]}
             put = op.put(self.prefix + _ROUND, json.dumps(listed).encode())
-            yield from call_until_lost(
-                self, requests.txn([mod_revision(self.prefix + _ROUND) == keys.round], [put], [])
-            )
-        else:
-            any_delete = AwaitChange(self.prefix, since, prefix_end(self.prefix), only_deletes=True)
-            yield AwaitChange(self.prefix + _ROUND, since, or_else=any_delete)
+            # A party that has withdrawn since the read would be listed, and break the round. If not all compares fit,
+            # the oldest parties get them, whose waits usually end first.
+            are_present = [create_revision(key) == keys.present[key] for key in waiting[: min(place, self.ops_max - 1)]]
+            return requests.txn([mod_revision(self.prefix + _ROUND) == keys.round, *are_present], [put], [])
+        any_delete = AwaitChange(self.prefix, since, prefix_end(self.prefix), only_deletes=True)
+        return AwaitChange(self.prefix + _ROUND, since, or_else=any_delete)
 
     # -- leaving
 
@@ -284,10 +325,10 @@ class Party:
         lease = b"%x" % self.lease_deadline.lease
         return self._of_round(IF_PASSED, self._round) + lease, self._of_round(IF_BROKEN, self._round) + lease
 
-    def _read(self, check: Callable[[], None] = lambda: None, revision: int = 0) -> Steps[_Keys]:
-        """Read the barrier's keys, retrying through outages, and note the parties of 1.0 among them."""
+    def _read(self, ask: _Ask = read_with_retry, revision: int = 0) -> Steps[_Keys]:
+        """Read the barrier's keys, by default retrying through outages, and note the parties of 1.0 among them."""
         options: RangeOptions = {"prefix": True, "revision": revision}
-        found = yield from read_with_retry(requests.range_(self.prefix, options, 0), check)
+        found = yield from ask(requests.range_(self.prefix, options, 0))
         pairs = {kv.key: kv for kv in sorted(found.kvs, key=lambda kv: kv.create_revision)}
         present = {key: int(kv.create_revision) for key, kv in pairs.items() if is_contender(self.prefix, kv)}
         self._of_old_release.update(created for key, created in present.items() if not pairs[key].value)
@@ -305,10 +346,12 @@ def _decode_round(prefix: bytes, kv: KeyValue) -> dict[bytes, int]:
     return {}
 
 
-def party_of(lease_deadline: LeaseDeadline, name: Key, parties: int) -> Party:
-    """Return a `Party` for the double barrier `name`. Raises `ValueError` if `parties` is out of range."""
+def party_of(lease_deadline: LeaseDeadline, name: Key, parties: int, wait: float | None = None) -> Party:
+    """Return a `Party` for the double barrier `name`. Raises `ValueError` if a number is out of range."""
     if not 1 <= integer(parties) <= PARTIES_MAX:
         raise ValueError(f"a double barrier must have 1 to {PARTIES_MAX} parties, not {parties}")
+    if wait is not None and not wait > 0:
+        raise ValueError(f"the wait at a double barrier must be above 0 seconds, or None to wait forever, not {wait}")
     barrier = key_bytes(name)
     shown = f"double barrier {barrier.decode('utf-8', 'backslashreplace')!r}"
-    return Party(lease_deadline, shown, barrier + b"/party/", parties)
+    return Party(lease_deadline, shown, barrier + b"/party/", parties, math.inf if wait is None else wait)
