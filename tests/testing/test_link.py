@@ -119,6 +119,20 @@ def test_a_cut_link_makes_a_sender_wait_and_loses_nothing(wires: Wires) -> None:
     assert len(rest_of(node)) == sent
 
 
+def test_the_default_timeout_of_sockets_ends_no_connection(wires: Wires) -> None:
+    socket.setdefaulttimeout(0.001)
+    try:
+        client, node = wires.dial(), wires.accept()
+    finally:
+        socket.setdefaulttimeout(None)
+    assert_quiet(client)
+    assert_quiet(node)
+
+
+def test_a_link_that_is_left_open_does_not_keep_python_from_exiting(wires: Wires) -> None:
+    assert [thread.daemon for thread in relays()] == [True]
+
+
 def test_a_client_is_turned_away_if_the_node_is_gone(wires: Wires) -> None:
     wires.listener.close()
     assert rest_of(wires.dial()) == b""

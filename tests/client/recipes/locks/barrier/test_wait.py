@@ -11,7 +11,8 @@ import trio
 from coord.client.client import Client
 from coord.client.core.retry import is_outage
 from coord.client.recipes.locks.barrier.party import Party
-from coord.errors import CoordError, SessionLost
+from coord.client.steps import Steps
+from coord.errors import CoordError, PermissionDenied, SessionLost
 from coord.limits import MAX_TXN_OPS_DEFAULT
 from tests.client.recipes.async_rig import ONE, run_scenario
 from tests.client.recipes.blocking_rig import a_client, served
@@ -81,6 +82,23 @@ def test_a_session_that_ends_during_the_last_read_is_no_timeout() -> None:
     run_scenario(scenario)
 
 
+def test_only_a_party_whose_time_is_up_asks_once_more_and_gets_that_error(monkeypatch: pytest.MonkeyPatch) -> None:
+    def refuse(party: Party) -> Steps[bool]:
+        yield from party.probe()
+        raise PermissionDenied("no longer")
+
+    async def scenario(node: MachineNode, network: Network, opened: list[Client]) -> None:
+        async with opened[0].session() as session:
+            async with session.double_barrier(NAME, 1, wait=1):
+                pass
+            with pytest.raises(PermissionDenied, match="no longer"):
+                await session.double_barrier(NAME, 2, wait=1).__aenter__()
+            assert node.rig.keys() == []
+
+    monkeypatch.setattr(Party, "enter_or_withdraw", refuse)
+    run_scenario(scenario)
+
+
 def test_a_wait_must_be_a_number_above_zero() -> None:
     async def scenario(node: MachineNode, network: Network, opened: list[Client]) -> None:
         session = opened[0].session()
@@ -138,6 +156,21 @@ def test_a_party_that_is_listed_or_alone_reads_once() -> None:
         assert [request.is_write for request in last.asked] == ([False] if is_listed else [False, True])
 
 
+def test_a_party_whose_time_is_up_begins_no_round_with_one_that_has_left() -> None:
+    node = MachineNode()
+    first = waiting(node, 0, 2)
+    last = RecipeStepper(node, a_party(node, 1, 2).enter_or_withdraw())
+    last.go()
+    waiting(node, 2, 2)
+    while not begins_round(last.step.request):
+        last.go()
+    assert len(last.step.request.arguments[0]) == 3, "the third party is not of this round"
+    RecipeStepper(node, first.leave()).go_on()
+    last.go_on()
+    assert last.outcome is False
+    assert len(node.rig.keys()) == 1
+
+
 def test_the_last_party_of_a_large_round_enters_however_short_its_wait() -> None:
     node = MachineNode()
     size = MAX_TXN_OPS_DEFAULT + 1
@@ -146,5 +179,5 @@ def test_the_last_party_of_a_large_round_enters_however_short_its_wait() -> None
     last = RecipeStepper(node, a_party(node, size, size).enter_or_withdraw())
     last.go_on()
     assert last.outcome is True
-    (write,) = filter(begins_round, last.asked)
+    _arrival, _read, write, _read_again = last.asked
     assert len(write.arguments[0]) == MAX_TXN_OPS_DEFAULT
