@@ -25,9 +25,9 @@ MUTANTS: Final = (
     _mutant(
         "call a shared write refused when its caller times out",
         "S19",
-        "coord.client.updates.increments",
-        "increment.may_be_applied = True",
-        "increment.may_be_applied = False",
+        "coord.client.updates.batches",
+        "share.may_be_applied = True",
+        "share.may_be_applied = False",
     ),
     _mutant(
         "fall back to a compare-and-set after an add in doubt",

@@ -18,6 +18,7 @@ ON_ALL = {
     "test_runner", "test_settings", "test_sharing", "test_silent_node", "test_supervisor", "test_watches",
     "test_client_locks", "test_several_fences", "test_bad_handlers", "test_reentry", "test_update", "test_increment",
     "test_put_if_absent", "test_adds", "test_expiring_counters", "test_revocations", "test_default_fence",
+    "test_rate_limit",
 }  # fmt: skip
 assert ON_ALL.issubset(path.stem for path in HERE.rglob("test_*.py")), "a renamed file would run on Trio alone"
 

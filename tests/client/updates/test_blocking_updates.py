@@ -103,3 +103,20 @@ def test_a_timeout_below_a_second_is_not_spent_behind_a_slow_change(outer_s, inn
         client.put("ready", b"")
         client.update("k", change, timeout=outer_s)
         assert client.get("k").value == b"inner outer"
+
+
+def test_threads_share_a_rate_limit_and_closing_ends_their_wait():
+    def is_admitted(_):
+        try:
+            client.rate_limit("r", 5, 100)
+        except coord.OverLimit:
+            return False
+        return True
+
+    with served() as (_, listener), a_client(listener, timeout=60) as client, ThreadPoolExecutor(8) as pool:
+        assert client.rate_limit("r", 5, 100, cost=5) is None
+        assert not any(pool.map(is_admitted, range(8)))
+        waiter = pool.submit(client.rate_limit, "r", 5, 100, wait=None)
+        wait_until(lambda: client.range_response("r/", prefix=True).kvs[0].version == 2)
+        client.close()
+        assert isinstance(waiter.exception(), coord.ClientClosed)
