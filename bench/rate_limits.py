@@ -46,7 +46,7 @@ class Sample(NamedTuple):
     cpu_us: float
     """Of the clients and the servers, for one call."""
     requests: float
-    """Of coord's clients, for one call."""
+    """The requests that coord's clients wait for, for one call. The deletes of a sweep travel beside them."""
 
 
 ROWS: Final = (
@@ -141,7 +141,7 @@ def main() -> None:
             redis.start()
             pids = [node.pid for node in cluster.nodes]
             print("| clients | callers of each | keys | coord, calls/s | limits, calls/s | ratio ", end="")
-            print("| coord, CPU µs | limits, CPU µs | coord, requests |")
+            print("| coord, CPU µs | limits, CPU µs | coord, round trips |")
             print("| --- " * 9 + "|")
             for row in ROWS:
                 print(asyncio.run(compare(row, cluster.endpoints, pids, redis, options)), flush=True)

@@ -21,12 +21,13 @@ import coord.client
 import coord.protocol
 import coord.transport
 from coord import errors
-from coord.errors import Code, CoordError, DiskFullError, LockLost, LockTimeout, PutsFailed, Unavailable
+from coord.errors import Code, CoordError, DiskFullError, LockLost, LockTimeout, OverLimit, PutsFailed, Unavailable
 from coord.transport.link import LinkClosed, LinkEnd
 
 SAMPLES: dict[type[CoordError], Callable[[], CoordError]] = {
     PutsFailed: lambda: PutsFailed("one of two failed", [7, Unavailable("no leader")]),
     LinkClosed: lambda: LinkClosed(1006, "reset", LinkEnd.BROKEN),
+    OverLimit: lambda: OverLimit(1.5),
 }
 """Errors with the arguments that the code gives them."""
 

@@ -10,6 +10,7 @@ import trio
 
 import coord
 from coord import OverLimit
+from coord.client.updates.aio import Updates
 from coord.client.updates.buckets import key_of
 from coord.client.updates.rates import RateState
 from coord.errors import AnswerGone, ClientClosed, DeadlineExceeded, OutcomeUnknown, no_space, too_many_requests
@@ -276,3 +277,32 @@ async def test_without_a_connection_it_fails_as_update_does(network, client):
     await trio.sleep(0.1)
     errors = await gather(partial(client.update, "k", bytes), partial(refusal, client, wait=None))
     assert [type(error) for error in errors] == [coord.ConnectionFailed] * 2
+
+
+@scenario()
+async def test_a_sweep_looks_at_four_and_writes_only_if_one_is_full(network, client):
+    await client.put_many({PREFIX + b"0": FULL, **{PREFIX + b"%d" % number: BUSY for number in range(1, 5)}})
+    before_write(client, 1, partial(fail, no_space()))
+    words = requests_of(client)
+    assert await refusal(client) == 0
+    assert words == ["locks", "range_page", "txn", "range_page", "range_page", "txn"]
+    assert PREFIX + b"0" in await keys(client)
+
+
+@scenario()
+async def test_each_write_takes_a_turn_so_that_a_busy_client_can_rest(network, client):
+    async def later():
+        await trio.sleep(0.25)
+        await refusal(client)
+
+    delay(client, 0.1)
+    await gather(partial(refusal, client), later)
+    lines = Updates.of(client._driver).lines
+    assert (lines.active.get(KEY) or lines.idle[KEY]).joined == 2
+
+
+@scenario()
+async def test_a_forked_child_shares_no_batch_with_its_parent(network, client):
+    state = RateState.of(client._driver)
+    state.updates.forks -= 1
+    assert RateState.of(client._driver) is not state
