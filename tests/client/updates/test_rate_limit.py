@@ -204,7 +204,9 @@ async def test_a_write_whose_answer_is_gone_is_made_again_from_a_read(network, c
         raise AnswerGone("gone")
 
     before_write(client, 1, gone)
+    words = requests_of(client)
     assert await refusal(client) == 10
+    assert words == ["locks", "range_page", "txn", "range_page"]
 
 
 @scenario()
@@ -306,3 +308,34 @@ async def test_a_forked_child_shares_no_batch_with_its_parent(network, client):
     state = RateState.of(client._driver)
     state.updates.forks -= 1
     assert RateState.of(client._driver) is not state
+
+
+@scenario(2)
+async def test_a_client_that_has_lost_a_race_reads_first(network, client, other):
+    before_write(client, 1, partial(refusal, other))
+    await refusal(client)
+    words = requests_of(client)
+    await refusal(client)
+    assert words == ["range_page", "txn"]
+
+
+@scenario()
+async def test_without_a_known_leader_it_reads_first(network, client):
+    await refusal(client)
+    words = requests_of(client)
+    client._driver.core.rotation.leader_id = 0
+    await refusal(client)
+    assert words == ["range_page", "txn"]
+
+
+@scenario()
+async def test_the_read_does_not_grow_with_the_keys(network, client):
+    async def noted(request, timeout):
+        answers.append(await send(request, timeout))
+        return answers[-1]
+
+    await client.put_many({PREFIX + b"%d" % number: BUSY for number in range(1, 20)})
+    answers, send = [], client._driver.send
+    client._driver.send = noted
+    await refusal(client)
+    assert len(answers[1].kvs) == 5
