@@ -23,6 +23,7 @@ ROWS = {
     "the values that a transaction copies": "ENTRY_COPIED_BYTES_MAX",
     "the puts of one": "PUTS_AT_ONCE_MAX",
     "the keys of one `update_together`": "client.updates.together:KEYS_MAX",
+    "the period of a rate": "client.updates.buckets:_PERIOD_S_MAX",
     "the keys that one `revert`": "REVERT_KEYS_MAX",
     "all open imports": "IMPORT_BYTES_MAX",
     "a [counter]": "client.updates.counter_values:DIGITS_MAX",
