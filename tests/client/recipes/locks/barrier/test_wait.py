@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 from itertools import product
+from typing import Any
 
 import pytest
 import trio
@@ -12,7 +13,7 @@ from coord.client.client import Client
 from coord.client.core.retry import is_outage
 from coord.client.recipes.locks.barrier.party import Party
 from coord.client.steps import Steps
-from coord.errors import CoordError, PermissionDenied, SessionLost
+from coord.errors import CoordError, InvalidArgument, PermissionDenied, SessionLost, request_too_large
 from coord.limits import MAX_TXN_OPS_DEFAULT
 from tests.client.recipes.async_rig import ONE, run_scenario
 from tests.client.recipes.blocking_rig import a_client, served
@@ -181,3 +182,25 @@ def test_the_last_party_of_a_large_round_enters_however_short_its_wait() -> None
     assert last.outcome is True
     _arrival, _read, write, _read_again = last.asked
     assert len(write.arguments[0]) == MAX_TXN_OPS_DEFAULT
+
+
+@pytest.mark.parametrize("enter", [Party.enter, Party.enter_or_withdraw])
+@pytest.mark.parametrize(("fitting", "tried"), [(5, [10, 5]), (1, [10, 5, 2, 1]), (0, [10, 5, 2, 1])])
+def test_a_round_whose_compares_are_refused_begins_with_fewer(enter: Any, fitting: int, tried: list[int]) -> None:
+    class StrictNode(MachineNode):
+        def guarded(self, guard: Any, op: int, arguments: Any) -> Any:
+            if is_strict and len(arguments[0]) > fitting:
+                raise request_too_large()
+            return super().guarded(guard, op, arguments)
+
+    is_strict = False
+    node = StrictNode()
+    for number in range(8):
+        waiting(node, number, 9)
+    last = RecipeStepper(node, enter(a_party(node, 8, 9)))
+    last.go()
+    is_strict = True
+    last.go_on()
+    assert [len(request.arguments[0]) for request in last.asked if begins_round(request)] == tried
+    assert last.is_done
+    assert isinstance(last.error, InvalidArgument) if not fitting else last.error is None

@@ -43,7 +43,7 @@ from coord.client.requests import RangeOptions, Request
 from coord.client.responses import TxnResponse
 from coord.client.steps import AwaitChange, Steps, ask_once, call
 from coord.client.txn import Key, Operation, create_revision, integer, key_bytes, mod_revision
-from coord.errors import BarrierBroken, Compacted, CoordError, NotFound, ResourceExhausted, SessionLost
+from coord.errors import BarrierBroken, Compacted, CoordError, InvalidArgument, NotFound, ResourceExhausted, SessionLost
 from coord.limits import MAX_TXN_OPS_DEFAULT
 from coord.protocol.locks import IF_BROKEN, IF_PASSED, contender_key, is_contender
 from coord.types import KeyValue, prefix_end
@@ -98,7 +98,7 @@ class Party:
     wait: float = math.inf
     """How many seconds this party waits to enter."""
     ops_max: int = field(default=MAX_TXN_OPS_DEFAULT, init=False)
-    """How many compares the cluster accepts in a transaction."""
+    """How many compares the write that begins a round may have."""
     create_revision: int = field(default=0, init=False)
     outage: CoordError | None = field(default=None, init=False)
     _gathered: dict[bytes, int] = field(factory=dict, init=False)
@@ -136,7 +136,7 @@ class Party:
             if isinstance(step, AwaitChange):
                 yield step
             else:
-                yield from call_until_lost(self, step)
+                yield from self._begin_round(step, partial(call_until_lost, self))
 
     def enter_or_withdraw(self) -> Steps[bool]:
         """End a wait whose time is up: return True if the round lists this party, or else delete its key.
@@ -151,7 +151,7 @@ class Party:
             if (yield from self._join_if_listed(keys, ask_once)):
                 return True
             if not isinstance(step := self._gather(keys), AwaitChange):
-                yield from ask_once(step)
+                yield from self._begin_round(step, ask_once)
                 continue
             # A round that has begun since the read may count on this party, and would break if it left.
             withdrawal = requests.txn([mod_revision(self.prefix + _ROUND) == keys.round], [op.delete(self.key)], [])
@@ -217,6 +217,17 @@ class Party:
             return requests.txn([mod_revision(self.prefix + _ROUND) == keys.round, *are_present], [put], [])
         any_delete = AwaitChange(self.prefix, since, prefix_end(self.prefix), only_deletes=True)
         return AwaitChange(self.prefix + _ROUND, since, or_else=any_delete)
+
+    def _begin_round(self, write: Request[TxnResponse], ask: _Ask) -> Steps[None]:
+        """Send the write that `_gather` has returned. Only the next read shows whether the round has begun."""
+        try:
+            yield from ask(write)
+        except InvalidArgument:
+            # The compares may exceed `max-request-bytes`, or the `max-txn-ops` of the member that the client has
+            # reached by now. A round can do without them, so the next try has half as many.
+            if self.ops_max == 1:
+                raise
+            self.ops_max = min(self.ops_max, self.parties + 1) // 2
 
     # -- leaving
 
