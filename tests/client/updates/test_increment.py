@@ -233,7 +233,7 @@ async def test_an_unexpected_exception_in_the_shared_task_fails_only_the_waiting
         raise bug
 
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(increments, "await_turn", broken)
+        patch.setattr(increments, "await_turns", broken)
         patch.setattr(Lines, "leave", lambda *_: None)
         assert await gather(*[partial(client.increment, "n")] * 3) == [bug] * 3
     assert is_tidy(client)

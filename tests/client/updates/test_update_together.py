@@ -8,6 +8,7 @@ import pytest
 import trio
 
 from coord import DELETE
+from coord.client.updates.aio import Updates
 from coord.errors import AnswerGone, DeadlineExceeded
 from tests.client.updates.rig import add_one, before_write, delay, gather, is_tidy, requests_of, scenario
 
@@ -129,6 +130,38 @@ async def test_callers_take_turns_with_each_other_and_with_update_in_whatever_or
     assert len(made) <= 2 * 80
     assert trio.current_time() - began < 0.5
     assert [pair.value async for pair in client.range("", prefix=True)] == [b"40", b"80", b"20"]
+    assert is_tidy(client)
+
+
+@once()
+async def test_later_callers_do_not_pass_one_that_still_waits_at_another_key(node, network, client):
+    delay(client, 0.01)
+
+    async def arrive(place, keys):
+        await trio.sleep(place / 1000)
+        return await client.update_together(keys, add_to_all)
+
+    calls = [["a"], ["a"], ["a", "b"], ["b"], ["b", "c"], ["c"]]
+    revisions = await gather(*(partial(arrive, place, keys) for place, keys in enumerate(calls)))
+    assert revisions == sorted(revisions)
+    assert is_tidy(client)
+
+
+@once()
+async def test_a_call_that_waits_at_a_busy_key_holds_up_its_other_keys_only_for_one_turn(node, network, client):
+    delay(client, 0.05)
+
+    async def arrive(after_s, keys):
+        await trio.sleep(after_s)
+        await client.update_together(keys, add_to_all)
+        return trio.current_time() - began
+
+    began = trio.current_time()
+    busy = [partial(arrive, 0, ["a"])] * 15
+    *_, both, other = await gather(*busy, partial(arrive, 0.01, ["a", "b"]), partial(arrive, 0.02, ["b"]))
+    assert (both, other) == pytest.approx((3.2, 1.21), abs=0.01)
+    pace = Updates.of(client._driver).lines.idle[b"b"].pace
+    assert pace.round_s == pytest.approx(0.2), "the wait at `a` would lengthen the rests at `b`"
     assert is_tidy(client)
 
 
