@@ -339,3 +339,20 @@ async def test_the_read_does_not_grow_with_the_keys(network, client):
     client._driver.send = noted
     await refusal(client)
     assert len(answers[1].kvs) == 5
+
+
+@scenario(2)
+async def test_a_late_answer_about_the_time_refuses_no_call_below_the_limit(network, client, other):
+    await refusal(client)
+    await trio.sleep(3)
+    send = client._driver.send
+
+    async def late(request, timeout):
+        client._driver.send = send
+        answer = await send(request, timeout)
+        await trio.sleep(0.5)
+        return answer
+
+    client._driver.send = late
+    await refusal(client)
+    assert [await refusal(one, 1000, 0.1, key="quick") for one in (other, client)] == [0, 0]
