@@ -1,4 +1,4 @@
-"""Bugs planted in `increment`, `put_if_absent`, `update_together` and views, for the simulator of counters."""
+"""Bugs planted in `increment`, `put_if_absent`, `update_together`, `rate_limit` and views."""
 
 from __future__ import annotations
 
@@ -70,6 +70,13 @@ MUTANTS: Final = (
         "coord.client.methods",
         "error.details[0], error.details[1], False",
         "error.details[0], True, False",
+    ),
+    _mutant(
+        "sweep a bucket that is not full yet",
+        "S50",
+        "coord.client.updates.rates",
+        "if buckets.is_full(kv.value, now_ns)",
+        "if buckets.full_at_ns(kv.value)",
     ),
     _mutant(
         "keep the keys of a view that were deleted in a gap",
