@@ -62,7 +62,7 @@ def test_each_method_returns_what_the_node_answered() -> None:
         ):
             client.put_many({"m1": b"", "m2": bytes(3_000_000)})
         client.update("n", lambda value: b"1")
-        with pytest.raises(TypeError, match="returned None for a key that exists"):
+        with pytest.raises(TypeError, match="returned None for the key b'n'"):
             client.update("n", lambda value: None)
         client.update("n", lambda value: DELETE)
         assert client.get("n") is None
