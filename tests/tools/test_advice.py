@@ -21,7 +21,7 @@ from tests.observe.test_explain_questions import DENIED, explained
 @pytest.mark.parametrize(
     ("kind", "advice"),
     [
-        (Kind.NO_LEADER, "'coord recover' only if most members are permanently lost"),
+        (Kind.NO_LEADER, "this member is not in touch with a leader, but others may be"),
         (Kind.FUTURE_REVISION, "use an earlier one, or omit it in a read"),  # a compaction needs a revision
         (Kind.PEER_URL_EXISTS, "remove that member if it is permanently lost"),
         (Kind.AUTH_NEEDS_ROOT, "After 'coord auth disable', every client could read and change everything"),

@@ -99,8 +99,8 @@ _HINTS: Final[Mapping[Kind, str]] = {
         "either your user has reached one of its limits, or the node is overloaded; try again later"
     ),
     Kind.NO_LEADER: (
-        "too few members are running or can reach each other; see 'coord endpoint status'. Run 'coord recover' only "
-        "if most members are permanently lost"
+        "this member is not in touch with a leader, but others may be; 'coord top' shows which members are serving, "
+        "and 'coord explain' looks for the cause"
     ),
     Kind.NOT_CURRENT: "specify other members with --endpoints; 'coord top' shows which ones are serving",
     Kind.SERVER_STOPPED: "the node is stopping; specify other members with --endpoints",
