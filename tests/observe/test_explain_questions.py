@@ -315,6 +315,8 @@ def test_a_key_is_found_in_the_range_of_a_delete(start, end, key, is_told):
         ("report/once/lock", "report/once/lock", True),
         ("report/once/lock", "rep", False),
         ("report/daily", "report", False),
+        ("x", "x/read", True),
+        ("x", "x/write/", True),
         ("mail/g/partitions/owner/7", "mail/7", True),
         ("mail/g/partitions/owner/7", "mail/g", True),
         ("mail/g/partitions/owner/7", "shop/7", False),

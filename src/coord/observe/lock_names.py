@@ -24,10 +24,11 @@ def title_of(stored: str, *, is_election: bool = False) -> str:
 def is_named(stored: str, name: str) -> bool:
     """Return whether `name` refers to the lock that is stored as `stored`.
 
-    `name` can be the stored name itself, or the name of the job, queue, group or partition that uses the lock.
+    `name` can be the stored name itself, or the name of the job, queue, group or partition that uses the lock. With
+    `/read` or `/write` at its end, it names one side of a read-write lock.
     """
     name = name.rstrip("/")
-    if name == stored.rstrip("/"):
+    if name in (stored.rstrip("/"), f"{stored}/read", f"{stored}/write"):
         return True
     found = next(filter(None, (pattern.fullmatch(stored) for pattern, _ in _RECIPES)), None)
     if found is None:

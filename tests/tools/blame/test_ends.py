@@ -290,8 +290,20 @@ def test_a_release_says_only_that_the_name_user_and_host_match():
     (told,) = store.answer(about="lock").changes
     assert told.summary == (
         "app[1]@h at 10.0.0.1 deleted the key a/1 (revision 2). "
-        "That client's name, user and host match those of the holder."
+        "That client's name, user and host match those of the key's owner."
     )
+
+
+@pytest.mark.parametrize(("client", "role"), [(APP, "holder"), (GO, "holder or waiter"), (None, "holder or waiter")])
+def test_a_client_that_may_have_waited_for_a_nested_lock_is_not_called_the_holder(client, role):
+    store = Store()
+    store.put(b"a/1", 1)
+    store.put(b"a/2", 2, by=client)
+    store.delete(b"a/1")
+    store.delete(b"a/2", by=client)
+    (told,) = store.answer(about="lock", permits={"a": 1}).changes
+    assert (told.facts.losses[0].role, "holder" in told.summary) == (role, False)
+    assert "An older key was ahead of the key's owner in the queue until revision 3." in told.summary
 
 
 def test_a_loss_is_told_without_the_releases_that_the_logs_have_joined_with_it():
@@ -497,7 +509,7 @@ def test_a_write_without_a_time_gets_none():
 
 def test_the_losses_of_many_keys_are_not_those_of_one_key():
     said = Store().answer(loss_count=12).unseen
-    assert said[1].startswith("The history shows at least 12 losses. ")
+    assert said[1].startswith("The history shows at least 12 deletes or expiries. ")
 
 
 @pytest.mark.parametrize(("lines", "others"), [([], "at least 1"), ([RANGE | {"revision": 3}], "1")])
@@ -593,7 +605,7 @@ def test_an_expiry_is_dated_by_the_last_renewal():
 
 @pytest.mark.parametrize("job", [None, JobStatus([], None)])
 def test_a_job_with_a_record_is_found_without_any_history(job):
-    assert any("No such lock" in one for one in Store().answer(about="lock", job=job).unseen) == (job is None)
+    assert any("found nothing" in one for one in Store().answer(about="lock", job=job).unseen) == (job is None)
 
 
 def test_only_the_delete_of_a_key_that_is_still_missing_is_an_incident_if_its_writer_made_it():

@@ -14,6 +14,11 @@ from coord.tools.blame.search import Search, Subject
 from coord.tools.blame.sentences import Wording
 from tests.node.inspect.test_holders import lines, play
 
+NOT_FOUND = (
+    "Now: the search found no holder. It looked at a, at /locks/a and below a/. For a partition, ask for its group or "
+    "its key."
+)
+
 
 async def ask(client, about, name, *, is_late=False, user="", is_root=None, now_ms=0, **times):
     is_root = not user if is_root is None else is_root
@@ -78,7 +83,8 @@ def test_the_present_has_what_coord_locks_knows_and_whether_the_connection_is_op
                 assert re.search("which has (799|800) s of 900 s left", said)
                 assert f"had waited in line until revision {turn}." in said
                 assert "The connection that asked for the lease is still open." in said
-                assert "1 waiter in line, beginning with second from" in said
+                assert "1 waiter in line" in said
+                assert "second from second waits for the lock a, behind first from first (a holder)." in said
             await trio.sleep(1)
             assert "is closed, but the client may have reconnected." in now(await ask(tool, "lock", "a"))
             assert "connection" not in now(await ask(tool, "lock", "a", is_root=False))
@@ -196,7 +202,7 @@ def test_the_present_has_the_runs_of_a_job():
             assert (await said(record("succeeded", "failed"), now_ms=3000)).endswith(f"{newest} succeeded.")
             assert (await said(record("succeeded"), now_ms=3001)).endswith("succeeded. The next run is overdue.")
             for invalid in (b"?", b"[]", record("failed", began_ms=10**30), record("failed", began_ms=-1)):
-                assert await said(invalid) == "Now: nobody holds a."
+                assert await said(invalid) == NOT_FOUND
             lease = (await app.lease_grant(60)).id
             fence = await app.put(f"a/once/lock/{lease:x}", b"", lease=lease)
             assert (await said(record("running", fence=fence))).endswith(f"{newest} is still recorded as running.")
@@ -255,8 +261,7 @@ def test_no_key_or_holder_is_called_absent_unless_the_search_shows_that(monkeypa
             assert await present(app, "key", "db") == "Now: there is no key db, and no key begins with db/."
             await contend(app, "w")
             assert (await present(app, "key", await contend(app, "w"))).startswith("Now: 1 waiter in line")
-            async with app.lock("x/read"):
-                assert await present(app, "lock", "x/read") == "Now: the search found no holder for x/read."
+            await app.delete(await contend(app, "big/read"))
             await contend(app, "big/read")
             for key in ("big/0", "big/1"):
                 await app.put(key, b"")
@@ -279,6 +284,9 @@ def test_a_lock_whose_keys_may_not_be_read_is_not_called_free():
             await root.role_grant("ann", "read", "a")
             await root.role_grant("ann", "read", "b", prefix=True)
             await contend(root, "a")
+            for key in ("a", "b"):
+                await root.put(key, b"", lease=(await root.lease_grant(60)).id)
+                await root.delete(key)
             await root.auth_enable(insecure=True)
         async with cluster.client(user="ann", password="secret") as ann:
             assert await present(ann, "lock", "a", user="ann") == "Now: the search found no holder for a."
@@ -295,6 +303,7 @@ def test_a_client_of_etcd_that_waits_for_a_nested_lock_is_no_holder():
             await etcd.txn(then=[op.put(f"a/{lease:x}", b"", lease=lease)])
             said = await present(app, "lock", "a")
             assert said.startswith("Now: the search found no holder for a. Now: 1 waiter in line")
+            assert re.search(r"grpc-go/1.59.0 from \S+ waits for the lock a, behind the older key a/sub/\w+\.$", said)
 
     play(scene)
 

@@ -116,7 +116,7 @@ class Loss:
     grantee: Actor | None = None
     """The client that asked for the lease, if that is not the holder."""
     role: str = ""
-    """`holder`, `waiter`, `previous writer`, or `holder or waiter` if an old node did not log the difference."""
+    """`holder`, `waiter`, `previous writer`, or `holder or waiter` if nothing records the difference."""
     locks: tuple[str, ...] = ()
     awaited: tuple[str, ...] = ()
     elections: tuple[str, ...] = ()

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from coord.client.recipes.workers.partitions.steps import Worker, worker_of
+from coord.client.recipes.workers.partitions.steps import HeldName, Worker, worker_of
 from coord.client.steps import Steps
 from coord.errors import OwnershipLost
 from coord.protocol.ops import Op
@@ -32,6 +32,16 @@ def started(node: MachineNode, worker: Worker) -> list[str]:
     """Bring the worker's copy up to date, let it act once, and return the names on which it starts to work."""
     outcome_of(node, worker.read())
     return [owner.name for owner in outcome_of(node, worker.next_changes())[1]]
+
+
+def test_the_error_of_a_lost_partition_says_what_to_ask_for() -> None:
+    node = MachineNode()
+    worker = a_worker(node, 1, ["a b"])
+    started(node, worker)
+    outcome_of(node, worker.read())
+    text = str(HeldName(outcome_of(node, worker.next_changes())[1]).loss())
+    assert text.startswith("a b is lost: ")
+    assert text.endswith("coord explain --lock 'g/partitions/owner/a b'")
 
 
 @pytest.mark.parametrize("has_copies", [False, True])
