@@ -4,12 +4,15 @@ import re
 
 import pytest
 import trio
+from attrs import evolve
 
+from coord.client.admin.locks import LeaseStatus, LockRequest, LockStatus
 from coord.client.recipes.runner.aio import run
 from coord.tools.blame.answer import Logged, answer
-from coord.tools.blame.search import Search, Subject
+from coord.tools.blame.search import Found, Search, Subject
 from coord.tools.blame.sentences import Wording
 from tests.node.inspect.test_holders import lines, play
+from tests.tools.blame.test_ends import EXPIRY, GO, Store
 from tests.tools.blame.test_search import NOT_FOUND, contend, present
 
 
@@ -117,6 +120,7 @@ def test_a_queue_has_its_counts_by_the_leaders_clock():
                     r"The oldest has waited for 4\S* s\. 'coord queues' counts them\.",
                     said[-1],
                 )
+            assert (await explain(shop, "mail", "service"))[0] == ["Now: the service t/mail has no instance."]
             await shop.delete("mail/", prefix=True)
             (said,), told = await explain(shop, "mail")
             assert ("has 0 items waiting" in said, "oldest" in said, told.unseen[1:]) == (True, False, [])
@@ -148,3 +152,36 @@ def test_a_restricted_user_is_told_less_and_is_never_refused():
             assert not lines(cluster, ("client.read.denied",))
 
     play(scene)
+
+
+def test_a_worker_that_loses_its_claim_is_an_incident():
+    store = Store()
+    store.put(b"a/held/owner-" + b"0" * 16, 1)
+    store.delete(*store.keys, by=EXPIRY)
+    told = store.answer(about="lock")
+    assert ([one.kind for one in told.incidents], told.unseen[1:]) == (["lock_lost"], [])
+
+
+@pytest.mark.parametrize(("key", "author"), [(b"a/1", EXPIRY), (b"a", GO), (b"a/instance/1", GO)])
+def test_a_client_of_etcd_is_the_holder_of_what_it_has_lost_or_could_not_wait_for(key, author):
+    store = Store()
+    store.put(key, 1, by=GO)
+    store.delete(key, by=author)
+    told = store.answer(about="lock")
+    assert [one.facts.losses[0].role for one in (*told.incidents, *told.changes)] == ["holder"]
+
+
+def test_a_waiter_is_told_with_no_more_than_the_listing_has():
+    first = LockRequest(b"a/1", 1, 0, b"", LeaseStatus(1, 5, 5, None), "")
+    second = evolve(first, key=b"a/2", fence=2)
+    lock = LockStatus(b"a", "lock", 1, [], [first, second], 0, 2)
+    waiters = [(lock, one) for one in (first, second, evolve(first, behind=b"a/b", may_hold=True))]
+    assert list(Wording(Subject("key", b"a"), b"", Found(waiter_count=2, waiters=waiters)).present())[1:] == [
+        "Now: an unknown client waits for the lock a.",
+        "Now: an unknown client waits for the lock a, behind an unknown client (an earlier request).",
+        "Now: an unknown client holds or, if it is an etcd client, waits for the lock a, behind the older key a/b.",
+    ]
+
+
+def test_only_a_question_about_a_lock_has_another_side():
+    assert [Subject(about, b"x/read/").other_side for about in ("lock", "key")] == [b"x/write/", b""]

@@ -197,6 +197,7 @@ def test_the_present_has_the_runs_of_a_job():
             newest = "Now: the newest run of the job a (r0, begun by cron at 1970-01-01T00:00:01Z)"
             for name in ("a", "a/once/lock"):
                 assert (await said(record("failed", "succeeded"), name)).endswith(f"{newest} failed: exit status 3.")
+            assert (await said(record("failed"))).startswith("Now: nobody holds a. ")
             assert (await said(record("running"))).endswith(f"{newest} lost its lock before it had recorded a result.")
             await app.put("a/once/schedule", Due("every 1s", 2000, 3000, 1000).encode())
             assert (await said(record("succeeded", "failed"), now_ms=3000)).endswith(f"{newest} succeeded.")
