@@ -70,7 +70,7 @@ def on_threads(code: str) -> str:
 CONNECTS = re.compile(r"^(?=with coord\.connect_sync\()", re.MULTILINE)
 AWAITED = re.compile(
     r"(?<!def )(?<!\.)\b(?!generations\.get)(?:\w+\.(?:put|get|delete|txn|update|range_response|changed|proclaim"
-    r"|wait_registered|sleep|increment|rate_limit|put_if_absent|lease_grant|refresh|history)"
+    r"|wait_registered|sleep|increment|rate_limit|put_if_absent|lease_grant|refresh|history|update_together)"
     r"|clean|serve|forget_prices|reserve|take_over|cause_of_delete)\("
 )
 """The calls in the examples that a task has to await. A call that is missing here fails its test with a warning."""
@@ -89,7 +89,7 @@ def on_trio(code: str) -> str:
         return code.replace("asyncio.run(main())", "trio.run(main)")
     head, body = CONNECTS.split(code)
     code = f"{head.rstrip()}\n\n\ndef main() -> None:\n{textwrap.indent(body, '    ')}\n\ntrio.run(main)\n"
-    is_async = r"def (?!count_call|load_price|price|take\(stored)|with (?!api\.use|span\()"
+    is_async = r"def (?!count_call|load_price|price|move_ten)|with (?!api\.use|span\()"
     is_async += r"|for [\w, ]+ in (?:client\.range|watch|leaders|\w+\.changes\()"
     code = re.sub(rf"^ *(?={is_async})", r"\g<0>async ", AWAITED.sub(r"await \g<0>", code), flags=re.MULTILINE)
     return code.replace("connect_sync(", "connect(").replace("coord.Blocking", "coord.")
