@@ -108,7 +108,7 @@ def _false_loss(incident: Incident, loss: Loss, fact: Fact, truth: Truth, logs_e
     if loss.how == How.EXPIRY:
         # The leader ends the countdown when it proposes the expiry, which may have waited since the commit before it.
         since_s = max(incident.began_s, _proposed_s(fact, truth) - loss.silent_s)
-        yield from _false_cause(cause or Cause(), address, since_s, fact.began_s, truth)
+        yield from _false_cause(cause or Cause(), address, details["lease"], since_s, fact.began_s, truth)
         yield from _false_refusals(cause or Cause(), fact, truth, logs_end_s)
     elif cause is not None:
         yield "another cause"
@@ -133,13 +133,13 @@ def _false_report(incident: Incident, loss: Loss, cause: Cause, number: str, tru
         yield "it has lost no session"
     if not _may_be(loss.holder, (f"holder{number}", address), f"user{number}"):
         yield "another holder"
-    yield from _false_cause(cause, address, incident.began_s, loss.at_s, truth)
+    yield from _false_cause(cause, address, loss.lease, incident.began_s, loss.at_s, truth)
 
 
-def _false_cause(cause: Cause, address: str, since_s: float, until_s: float, truth: Truth) -> Iterator[str]:
+def _false_cause(cause: Cause, address: str, lease: str, since_s: float, until_s: float, truth: Truth) -> Iterator[str]:
     """Yield what did not happen to the holder at `address`, whose lease went unrenewed from `since_s` to `until_s`."""
     began_s = min((one.began_s for one in _of_holder("holder began", address, truth)), default=-inf)
-    gave_up = _of_holder("holder gave up", address, truth)
+    gave_up = _given_up(address, lease, truth)
     is_refused = bool(_of_holder("refusal", address, truth, until_s))
     match cause.why:
         case Why.REFUSED if not is_refused:
@@ -260,6 +260,11 @@ def _of_holder(kind: str, address: str, truth: Truth, until_s: float = inf) -> l
     return [one for one in truth.find([kind], None, -inf, until_s) if one.details["address"] == address]
 
 
+def _given_up(address: str, lease: str, truth: Truth) -> list[Fact]:
+    """Return the holder's loss of this lease. A registration goes on with a new lease, which has its own fate."""
+    return [one for one in _of_holder("holder gave up", address, truth) if one.details.get("lease", lease) == lease]
+
+
 def _before(kind: str, loss: Fact, truth: Truth) -> list[Fact]:
     return _of_holder(kind, loss.details["holder"][1], truth, loss.began_s)
 
@@ -271,7 +276,7 @@ def _was_refused(loss: Fact, truth: Truth) -> bool:
 def _refused_while_holding_s(loss: Fact, truth: Truth) -> list[float]:
     """Return the times of the refusals before the holder gave up. After that, only its cleanup is refused."""
     # The holder may record that it gave up only after the expiry, when it has finished its cleanup.
-    reports = _of_holder("holder gave up", loss.details["holder"][1], truth)
+    reports = _given_up(loss.details["holder"][1], loss.details["lease"], truth)
     gave_up_s = min((one.began_s - one.details["ago_s"] for one in reports), default=inf)
     return [one.began_s for one in _before("refusal", loss, truth) if one.began_s <= gave_up_s]
 

@@ -28,7 +28,7 @@ from coord.testing.sim.node import peer_url
 from coord.transport.link import Link, LinkFailed
 from simulators.checks.progress import ProgressChecker
 from simulators.explain.endings import endings
-from simulators.explain.holders import CASES_MAX, TTL_S, Holders
+from simulators.explain.holders import CASES_MAX, TTL_S, Holders, leases_noted
 from simulators.explain.hosts import EPOCH_S, Recorder
 from simulators.explain.record import Action, Line, Run
 from simulators.explain.scenes import SCENES, SMALL_QUOTA, Scene, dropped_history, lost_access
@@ -52,7 +52,7 @@ def play(seed: int, fault: str = "") -> Run:
     scene = SCENES[seed % len(SCENES)]
     recorder = Recorder()
     plan.options |= SMALL_QUOTA if scene is dropped_history else {}
-    with recorder.hosts(), invented_version():
+    with recorder.hosts(), invented_version(), leases_noted():
         return run_seeded(seed, lambda: _play(plan, scene, recorder))
 
 
