@@ -1050,3 +1050,23 @@ def test_a_late_answer_to_a_dial_is_no_refused_member(code: str, opened_s: float
     story.say(opened_s, "n2", "peer.link.accepted", "n1", boot=1)
     story.go_on(30)
     assert ("peer_refused" in story.kinds) == is_told
+
+
+@pytest.mark.parametrize("code", ["other-name", "already-joined"])
+@pytest.mark.parametrize(("lasted_s", "is_incident"), [(0, False), (9.9, False), (10, True)])
+def test_a_brief_refusal_may_come_from_a_member_that_has_yet_to_learn_of_a_change(code, lasted_s, is_incident):
+    story = Story()
+    refusal = {"code": code, "reason": "no", "peer": "n2"}
+    story.say(100, "n1", "peer.hello.refused", "n2", began=True, **refusal)
+    end = {"condition": "peer.hello.refused", "began_seq": story.seq["n1"], "count": 2, "ended_by": "quiet"}
+    story.say(
+        110 + lasted_s, "n1", "log.condition.ended", "n2", lasted_ms=lasted_s * 1000, quiet_ms=10_000, **end | refusal
+    )
+    story.go_on(130)
+    assert ("peer_refused" in story.kinds) == is_incident
+
+
+def test_the_leader_knows_at_once_that_a_member_has_already_joined():
+    story = Story()
+    story.say(100, "n1", "peer.hello.refused", "n2", code="already-joined", reason="no", role="leader")
+    assert story.kinds == ["peer_refused"]

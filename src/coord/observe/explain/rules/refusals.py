@@ -36,10 +36,6 @@ _TLS_ADVICE: Final[dict[str, str]] = {
         f"certificate from that CA. {_RELOADED}"
     ),
 }
-_CHANGE_SEARCH_S: Final = 3 * _PASSING_S
-"""A membership change can cause refusals for this long afterwards."""
-_OF_STARTS: Final = ("not-ready", "returning")
-"""The refusal codes that occur temporarily during a normal start, even without a membership change."""
 
 
 def is_tls_refusal(event: Event) -> bool:
@@ -197,20 +193,17 @@ def _may_pass(logs: Logs, name: str, run: list[Event]) -> bool:
     # A first start can seem to come after the removal, because the clock of a new member may not be aligned either.
     starts = [one for one in starts if one.number("boot") != 1 or first.node != name]
     is_started_again = any(one.node == name and logs.is_removed(name, one.at_s, slack_s=0) for one in starts)
-    if code not in _PASSING or _tls_reason(first) or is_long_gone or (code == "removed" and is_started_again):
+    # Only the leader knows for certain that a member which has joined at an address has not been replaced since.
+    is_passing = code in _PASSING or (code == "already-joined" and all(one.text("role") != "leader" for one in run))
+    if not is_passing or _tls_reason(first) or is_long_gone or (code == "removed" and is_started_again):
         return False
     # Work out how long the refusals are known to have lasted. Their end is logged only after `_PASSING_S` without a
     # repeat, and a crash can lose that line, so the last `_PASSING_S` of a process's log prove nothing.
     known_s = (
         min(logs.end_of([one]), logs.coverage.ran_until(one.node, one.at_s) - _PASSING_S) - one.at_s for one in run
     )
-    if max(*known_s, *(one.seconds("lasted_ms") for one in run)) >= _PASSING_S:
-        return False
-    since_s = first.at_s - _CHANGE_SEARCH_S
-    changes = logs.named(
-        "cluster.member.added", "cluster.member.removed", since_s=since_s, until_s=run[-1].at_s + _PASSING_S
-    )
-    return code in _OF_STARTS or bool(changes) or not logs.coverage.is_whole(first.node, since_s, first.at_s)
+    # A member that restarts may learn of a change any time later, so even a change long ago can be the cause.
+    return max(*known_s, *(one.seconds("lasted_ms") for one in run)) < _PASSING_S
 
 
 def _has_known_sides(event: Event) -> bool:
