@@ -139,7 +139,7 @@ def test_all_members_die_at_once_and_remember_it(make_cluster: MakeCluster) -> N
         assert "The quorum is still lost." in expect(source, "quorum_lost", None, time.time())
     cluster.start()
     cluster.check_agreement()
-    assert "All voters were down at once. The cluster was down for at most" in expect(live, "quorum_lost", None)
+    assert "All voters were down at once. The cluster had no leader for at most" in expect(live, "quorum_lost", None)
     assert all("It was back within" in expect(live, "member_died", name) for name in cluster.nodes)
 
 

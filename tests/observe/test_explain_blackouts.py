@@ -33,7 +33,7 @@ def test_the_length_of_a_blackout(fields, is_power_cut):
     story.say(163, "n1", "raft.election.won", term=2)
     ((began_s, summary),) = told(story, "quorum_lost")
     assert began_s == 100.5
-    assert summary.startswith("All voters were down at once. The cluster was down for at most 62.5 s.")
+    assert summary.startswith("All voters were down at once. The cluster had no leader for at most 62.5 s.")
     rebooted = "The hosts of n1, n2 and n3 rebooted during that time, which suggests a power failure."
     assert (rebooted in summary) == is_power_cut
     assert [began_s for began_s, _ in told(story, "member_died")] == [100, 100.5, 101]
@@ -216,7 +216,7 @@ def test_a_lost_lock_names_the_length_of_a_blackout_as_a_bound():
     expired = {"ttl_s": 3, "silent_ms": 3100, "locks": ["job"], "counted_from": "election"}
     story.say(164.1, "n1", "lease.holder.expired", term=2, **expired)
     ((_, summary),) = told(story, "lock_lost")
-    assert "no leader answered for at most 61.0 s" in summary
+    assert "it had no leader for at most 61.0 s" in summary
 
 
 def test_a_refusal_whose_end_a_crash_has_taken_is_not_called_lasting():
@@ -257,7 +257,7 @@ def test_a_power_cut_soon_after_a_restart_is_no_part_of_it():
     (began_s, summary), *_ = told(story, "quorum_lost")
     assert began_s == 100
     assert summary.startswith(
-        "With n1 down, too few voters were running for a quorum. The cluster was down for at most 3.0 s."
+        "With n1 down, too few voters were running for a quorum. The cluster had no leader for at most 3.0 s."
     )
 
 
@@ -291,3 +291,15 @@ def test_a_leader_in_the_middle_of_two_stops_divides_the_outage():
     story.say(116, "n3", "raft.election.won", term=3)
     story.go_on(200)
     assert [began_s for began_s, _ in told(story, "quorum_lost")] == [100, 105]
+
+
+@pytest.mark.parametrize(("fields", "is_said"), [({}, True), ({"uptime_ms": 9_000}, False)])
+def test_a_power_cut_may_have_taken_the_line_about_a_return(fields, is_said):
+    story = Story(3)
+    story.say(100, "n1", "peer.link.lost", "n2", direction="in", end="peer", reason_code=ReasonCode.NODE_STOPPED)
+    story.say(100, "n1", "peer.process.gone", "n2")
+    restart(story, 160, "n1", 103, **fields)
+    story.lose_log("n2")
+    story.lose_log("n3")
+    ((_, summary),) = told(story, "member_restarted")
+    assert ("It has not come back" in summary) == is_said

@@ -250,7 +250,7 @@ def test_a_leaders_own_stall_counts_as_far_as_both_its_line_and_the_expiry_show_
     assert says in summary
 
 
-@pytest.mark.parametrize(("size", "says"), [(1, "no leader answered for at most 11.0 s"), (3, UNKNOWN)])
+@pytest.mark.parametrize(("size", "says"), [(1, "it had no leader for at most 11.0 s"), (3, UNKNOWN)])
 def test_a_members_downtime_bounds_an_outage_only_if_it_is_the_only_voter(size, says):
     story = Story(size)
     restart(story, 160, "n1", 150)

@@ -94,6 +94,15 @@ def test_a_claim_must_hold_in_each_interval(kind: str, summary: str, intervals: 
     assert next(untruths(incident, Truth(ACTIONS), 60), "") == why
 
 
+@pytest.mark.parametrize(("bound_s", "why"), [(8, "it had no leader for longer"), (10, "")])
+def test_a_power_cut_ends_with_the_first_leader_even_if_that_commits_nothing(bound_s: float, why: str) -> None:
+    state = {"leader": 1, "is_ready": False, "applied": 0, "cluster": 1, "is_at_quota": False, "has_alarm": False}
+    actions = [did(0, "commit"), did(10, "power cut", size=3), did(10, "commit"), did(19, "process", "n1")]
+    actions += [did(20, "state", "n1", state=state), did(23, "commit"), did(60, "end")]
+    incident = Incident("quorum_lost", None, 10, 20, f"The cluster had no leader for at most {bound_s} s.", "", ())
+    assert next(untruths(incident, Truth(actions), 60), "") == why
+
+
 def test_a_cut_between_the_intervals_of_an_incident_is_not_named() -> None:
     incident = Incident("partition", None, 20, 45, "n2 and n3.", "", (), intervals=((20, 25), (40, 45)))
     assert [fact.began_s for fact in facts_named(incident, Truth(ACTIONS))] == [20]
@@ -273,6 +282,12 @@ def test_a_refusal_after_the_holder_gave_up_is_no_refused_renewal(gave_up_s: flo
     truth = Truth(actions)
     assert [cause_of(one, truth) for one in truth.find(["lost lock"], None, 0, 60)] == [cause]
     assert why_false(entry(loss(2), why=Why.REFUSED), actions) == why
+
+
+@pytest.mark.parametrize(("lease", "why"), [("a2", "its renewals were not refused"), ("b2", "")])
+def test_a_holder_that_gave_up_one_lease_can_be_refused_for_its_next(lease: str, why: str) -> None:
+    actions = [did(0, "begin"), of_holder(5, "holder gives up", 2, lease=lease, ago_s=0), of_holder(9, "is refused", 2)]
+    assert why_false(entry(loss(2), why=Why.REFUSED), [*actions, lost(10, 2, "expiry"), did(60, "end")]) == why
 
 
 @pytest.mark.parametrize(("gave_up_s", "cause"), [(7.5, "expiry in a fault"), (8.5, "refused renewals")])

@@ -20,6 +20,7 @@ from coord.observe.explain.coverage import Coverage
 from coord.observe.explain.event import DOWNTIME, Event, listed, show_second
 from coord.observe.explain.fact_wording import advice_of, summary_of
 from coord.observe.explain.facts import Facts
+from coord.observe.explain.rules.times import ROUNDING_S
 from coord.reasons import ReasonCode
 
 AT: Final = attrgetter("at_s")
@@ -354,7 +355,24 @@ class Logs:
         `until_s` (by default, up to the end of that log).
         """
         latest = {event.node: event.at_s for event in sorted(finding.events, key=AT) if event.seq}
-        return not latest or any(self.coverage.is_whole(node, at_s, until_s) for node, at_s in latest.items())
+        return not latest or any(
+            self.known_until_s(node, at_s) >= min(until_s, self.coverage.last_s(node))
+            for node, at_s in latest.items()
+            if self.coverage.is_whole(node, at_s, until_s)
+        )
+
+    def known_until_s(self, node: str, at_s: float) -> float:
+        """Return the time up to which the node's log, from `at_s` on, shows all that the node saw.
+
+        A power cut loses the last unsynced lines without leaving a gap in the numbers. So if the next process reports
+        that the host rebooted, the log is trusted only up to the last line of the old process.
+        """
+        coverage = self.coverage
+        next_run_s = coverage.run_at(node, at_s)[1]
+        told = self.named(DOWNTIME, since_s=next_run_s, until_s=coverage.ran_until(node, next_run_s))
+        if has_booted([one for one in told if one.node == node], at_s):
+            return min(coverage.ran_until(node, at_s), coverage.whole_until(node, at_s))
+        return coverage.whole_until(node, at_s)
 
     def add(self, finding: Finding) -> None:
         """Record a finding, so that later rules do not report its symptoms again.
@@ -470,3 +488,8 @@ def count_text(run: list[Event]) -> str:
     """
     is_open = sum(one.line.get("began") is True and not one.is_end for one in run) > sum(one.is_end for one in run)
     return ("at least " if is_open else "") + str(count_of(run))
+
+
+def has_booted(events: list[Event], since_s: float) -> bool:
+    """Return whether the events of a downtime show that the member's host rebooted after `since_s`."""
+    return any(one.at_s - one.seconds("uptime_ms") >= since_s - ROUNDING_S for one in events if "uptime_ms" in one.line)

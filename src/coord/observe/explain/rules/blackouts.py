@@ -7,8 +7,8 @@ from math import inf
 from typing import Final
 
 from coord.observe.explain.event import DOWNTIME, LINK_UP, STARTED, Event, listed, span
-from coord.observe.explain.logs import Finding, Logs
-from coord.observe.explain.rules.downtimes import ALIVE_LAG_S, has_booted
+from coord.observe.explain.logs import Finding, Logs, has_booted
+from coord.observe.explain.rules.downtimes import ALIVE_LAG_S
 from coord.observe.explain.rules.outages import LEADER_KNOWN
 
 _CRASH_LAG_S: Final = 1.5
@@ -68,7 +68,7 @@ def _down_together(logs: Logs, began_s: float) -> Finding | None:
         if away == voters
         else f"With {listed(sorted(away))} down, too few voters were running for a quorum."
     )
-    cause += f" The cluster was down for at most {span(ended_s - began_s)}."
+    cause += f" The cluster had no leader for at most {span(ended_s - began_s)}."
     if len(booted := sorted({one.node or "" for one in causes if has_booted(one.events, one.began_s)})) > 1:
         cause += f" The hosts of {listed(booted)} rebooted during that time, which suggests a power failure."
     events = [event for one in causes for event in one.events if event.name == DOWNTIME]

@@ -216,8 +216,3 @@ def last_life(logs: Logs, down: Downtime) -> tuple[Event | None, float]:
             if alive_s <= min(saved_s + ALIVE_LAG_S, run_s) and not any(one.name == STARTED for one in own):
                 return told, alive_s
     return None, -inf
-
-
-def has_booted(events: list[Event], since_s: float) -> bool:
-    """Return whether the events of a downtime show that the member's host rebooted after `since_s`."""
-    return any(one.at_s - one.seconds("uptime_ms") >= since_s - ROUNDING_S for one in events if "uptime_ms" in one.line)

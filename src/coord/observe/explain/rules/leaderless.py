@@ -11,9 +11,9 @@ from collections.abc import Iterator
 from math import inf
 from typing import Final, NamedTuple
 
-from coord.observe.explain.event import DOWNTIME, STARTED
+from coord.observe.explain.event import STARTED
 from coord.observe.explain.logs import Finding, Logs
-from coord.observe.explain.rules.downtimes import GONE, STALLS, has_booted
+from coord.observe.explain.rules.downtimes import GONE, STALLS
 from coord.observe.explain.rules.outages import LEADER_KNOWN, PROMPT_S, TIMEOUT_S, unheard_since_s
 from coord.observe.explain.rules.times import JUST_BEFORE_S
 from coord.reasons import ReasonCode
@@ -48,19 +48,6 @@ def _untold_run_s(logs: Logs, node: str, since_s: float, until_s: float) -> floa
     return until_s if after == before else starts[0]
 
 
-def known_until_s(logs: Logs, node: str, at_s: float) -> float:
-    """Return the time up to which the node's log, from `at_s` on, would have shown a new leader.
-
-    A power cut loses the last unsynced lines without leaving a gap in the numbers. So if the next process reports that
-    the host rebooted, the log is trusted only up to the last line of the old process.
-    """
-    next_run_s = logs.coverage.run_at(node, at_s)[1]
-    told = logs.named(DOWNTIME, since_s=next_run_s, until_s=logs.coverage.ran_until(node, next_run_s))
-    if has_booted([one for one in told if one.node == node], at_s):
-        return min(logs.coverage.ran_until(node, at_s), logs.coverage.whole_until(node, at_s))
-    return logs.coverage.whole_until(node, at_s)
-
-
 def _without_leader(logs: Logs) -> Iterator[Absence]:
     found_s: dict[str, float] = {}
     for event in reversed(logs.named("raft.leader.lost", "raft.state.restored", *LEADER_KNOWN)):
@@ -71,7 +58,7 @@ def _without_leader(logs: Logs) -> Iterator[Absence]:
         # The member has lost its leader or has restarted, so a period without a leader begins. Skip an event that names
         # neither a leader nor voters, because it comes from a member that is still joining and has no vote yet.
         elif event.text("leader") or event.texts("voters"):
-            until_s = min(found_s.get(node, inf), max(at_s, known_until_s(logs, node, at_s)))
+            until_s = min(found_s.get(node, inf), max(at_s, logs.known_until_s(node, at_s)))
             next_run_s = logs.coverage.run_at(node, at_s)[1]
             yield Absence(node, unheard_since_s(event), _untold_run_s(logs, node, next_run_s, until_s))
 
@@ -118,7 +105,7 @@ def known_down(logs: Logs, finding: Finding) -> Iterator[Absence]:
     signs = [one for one in finding.events if not (has_broken and one.text("end") == "silent")]
     signs_s = (one.at_s - (one.seconds() if one.name in STALLS else 0) for one in signs)
     since_s = max(began_s, min(signs_s))
-    known_s = known_until_s(logs, name, since_s) if finding.is_unwitnessed else inf
+    known_s = logs.known_until_s(name, since_s) if finding.is_unwitnessed else inf
     yield Absence(name, since_s, min(ended_s, known_s, logs.coverage.whole_until(name, began_s)))
     proof = "is_unanswered" if finding.kind == "member_paused" else "is_refused"
     # Another node's failed dials prove that `name` is down only while they keep failing in the same way: refused, or

@@ -11,7 +11,7 @@ from typing import Final
 from coord.observe.explain.event import Event, listed, span
 from coord.observe.explain.logs import Finding, Logs
 from coord.observe.explain.rules.downtimes import is_read_late
-from coord.observe.explain.rules.leaderless import known_down, known_until_s, leaderless_spans
+from coord.observe.explain.rules.leaderless import known_down, leaderless_spans
 from coord.observe.explain.rules.outages import (
     ALMOST_TIMEOUT_S,
     LEADER_KNOWN,
@@ -213,7 +213,7 @@ def _failover(logs: Logs, cause: Finding, old: str, elected: Event, lost: list[E
     stuck = logs.named("raft.leader.stuck", since_s=own.at_s - TIMEOUT_S, until_s=elected.at_s)
     if any(one.node == old for one in stuck):
         return ""
-    lost = [one for one in lost if known_until_s(logs, one.node, one.at_s) >= elected.at_s - PROMPT_S]
+    lost = [one for one in lost if logs.known_until_s(one.node, one.at_s) >= elected.at_s - PROMPT_S]
     # Estimate when writes stopped before the election. That was when half of the voters had lost the old leader, or
     # when that leader itself gave up, whichever came first.
     starts = sorted(map(unheard_since_s, lost))[(len(logs.voters(elected.at_s)) - 1) // 2 :]

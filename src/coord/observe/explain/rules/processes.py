@@ -8,7 +8,7 @@ from typing import Final
 
 from coord.observe.event_spec import LONG_STALL_QUIET_S, LONG_STALL_S
 from coord.observe.explain.event import ERRORS, HOST_ENDED, LINK_UP, STARTED, Event, span
-from coord.observe.explain.logs import Finding, Logs, count_of, runs
+from coord.observe.explain.logs import Finding, Logs, count_of, has_booted, runs
 from coord.observe.explain.rules.directories import lost_disks, rollbacks
 from coord.observe.explain.rules.downtimes import (
     FAREWELLS,
@@ -17,7 +17,6 @@ from coord.observe.explain.rules.downtimes import (
     STOPS,
     Downtime,
     downtimes,
-    has_booted,
     is_read_late,
     last_life,
     next_sign_of_life,
