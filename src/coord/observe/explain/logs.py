@@ -159,6 +159,8 @@ class Logs:
         self.replaced_s = cluster.replaced_s
         self.coverage = coverage
         self.offsets = offsets
+        self.clock_groups: list[frozenset[str]] = []
+        """The sets of nodes whose clocks have been compared with each other."""
         self.events = sorted(cluster.events, key=_ORDER)
         self.nodes = frozenset({run.node for run in cluster.runs} | {event.node for event in self.events})
         """The names of the members for which a log was provided."""
@@ -242,6 +244,12 @@ class Logs:
         members = {*self.voters(inf), *(self.name(member) for member in self._joined_s)}
         if missing := sorted(name for name in members - self.nodes if not self.is_removed(name, inf)):
             yield f"There is no log of {listed(missing)}, so this report may be incomplete."
+        if len(groups := sorted(self.clock_groups, key=len, reverse=True)) > 1:
+            which = "The clocks" if len(groups[0]) == 1 else f"The clocks of {listed(sorted(groups[0]))} and the others"
+            yield (
+                f"{which} have not been compared, because the logs have no measurement. If they differ, the order, "
+                "lengths and causes in this report may be wrong."
+            )
         yield from self.coverage.gaps(self.nodes)
         linked_s = {self.other(event): event.at_s for event in self.named("peer.link.opened", "peer.link.accepted")}
         for node in sorted(self.nodes):

@@ -48,14 +48,6 @@ def _fields(found: re.Match[str]) -> dict[str, object]:
     return {name: float(text) * 1000 if name.endswith("_ms") else text for name, text in found.groupdict().items()}
 
 
-def quotes(text: str, reason: str) -> bool:
-    """Return whether a text repeats the reason that a node gave for a refusal, however that reason is worded.
-
-    A handshake has no id. But in every release, the dialer logs the reason unchanged, after the URL that it dialed.
-    """
-    return text.endswith(reason)
-
-
 def translated(name: str, line: Mapping[str, object]) -> Mapping[str, object]:
     """Return the log line with a `reason_code`, or other fields, derived from its reason text if needed."""
     patterns = _PATTERNS.get(str(line.get("condition", name)))
