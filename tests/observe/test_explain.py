@@ -52,6 +52,7 @@ def slow_leader(n2_ahead_s: float = 0) -> list[Line]:
         line(11.092, "n1", "raft.vote.granted", pre=False, candidate="b", term=7),
         line(11.1 + n2_ahead_s, "n2", "raft.election.won", votes=2, term=7),
         line(12.3, "n1", "wal.sync.slow", ms=2300, term=7),
+        line(2, "n1", "peer.clock.measured", name="n2", least_ms=1000 * n2_ahead_s, most_ms=1000 * n2_ahead_s),
     ]
 
 

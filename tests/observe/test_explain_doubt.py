@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from itertools import permutations
+from itertools import chain, permutations
 from math import inf
 from types import SimpleNamespace
 from typing import Any
@@ -11,10 +11,9 @@ import pytest
 
 from coord.node.identity.hello_check import clone_error
 from coord.observe.explain import coverage
-from coord.observe.explain.clocks import _likeliest, _offsets
 from coord.observe.explain.event import show_second, show_time
 from coord.reasons import ReasonCode
-from simulators.explain.damage import shifted
+from simulators.explain.damage import with_skews
 
 from .test_explain_evidence import Line, kinds, read
 
@@ -34,6 +33,7 @@ class Story:
         self.say(0.1, "n1", "raft.election.won")
         for name in self.names[1:]:
             self.say(0.1, name, "raft.leader.found", leader="a")
+            self.say(0.1, name, "peer.clock.measured", "n1", least_ms=0, most_ms=0)
 
     def say(self, at_s: float, node: str, event: str, about: str = "", **fields: Any) -> None:
         self.seq[node] += 1
@@ -219,48 +219,6 @@ def test_a_process_that_fails_after_reading_its_state_has_failed_to_start() -> N
     assert "member_died" not in story.kinds
 
 
-@pytest.mark.parametrize(("count", "apart_s"), [(4, 0), (5, 3)])
-def test_two_moments_say_that_clocks_agree_unless_many_say_otherwise(count: int, apart_s: float) -> None:
-    differences = {("n1", "n2"): (100.0, count), ("n1", "n3"): (103.0, count), ("n2", "n3"): (0.0, 2)}
-    offsets = _offsets({pair: [(by_s, n, True) for n in range(many)] for pair, (by_s, many) in differences.items()})
-    assert offsets.get("n3", 0) - offsets.get("n2", 0) == apart_s
-
-
-@pytest.mark.parametrize(
-    ("differences_s", "agree", "support", "difference_s"),
-    [
-        ([0.5], False, 1, 0),
-        ([-9, 0.5, 0.5], True, 2, 0.5),
-        ([0.2, 0.6], True, 2, 0),
-        ([1, 1], False, 2, 1),
-        ([40], False, 0, 0),
-        ([-40, -40], False, 2, -40),
-        ([0.2, 40, 40], False, 2, 40),
-        ([0.2, 0.6, 40, 40], True, 2, 0),
-        ([0.2, 0.6, 40, 40, 40], False, 3, 40),
-        ([40, 40.3, 40.6], False, 1, 40.3),
-        ([-50, -50, 40, 40, 60, 60], False, 2, 40),
-    ],
-)
-def test_the_difference_of_two_clocks_is_what_most_moments_show(
-    differences_s: list[float], agree: bool, support: int, difference_s: float
-) -> None:
-    found: list[Any] = [(by_s, moment, True) for moment, by_s in enumerate(differences_s)]
-    assert _likeliest(found) == (agree, support, difference_s)
-
-
-@pytest.mark.parametrize(("is_sure", "verdict"), [(True, (True, 2, 0)), (False, (False, 0, 0))])
-def test_links_that_coincide_by_chance_do_not_show_that_clocks_agree(is_sure: bool, verdict: Any) -> None:
-    found: list[Any] = [(10.4, "there", True), (10.4, "back", True), (0.2, "there", is_sure), (0.3, "back", False)]
-    assert _likeliest(found) == verdict
-
-
-def test_two_exact_moments_set_a_clock_better_than_many_rough_ones() -> None:
-    differences = {("n1", "n2"): [100.0] * 2, ("n2", "n3"): [50.0] * 2, ("n1", "n3"): [150.2, 150.4, 150.6]}
-    offsets = _offsets({pair: [(by_s, n, True) for n, by_s in enumerate(many)] for pair, many in differences.items()})
-    assert offsets == {"n1": -100, "n3": 50}
-
-
 def test_no_two_members_that_refuse_each_others_certificates_are_cut_off() -> None:
     story = Story(3)
     error = "the certificate of the other side has expired"
@@ -270,64 +228,6 @@ def test_no_two_members_that_refuse_each_others_certificates_are_cut_off() -> No
         story.say(110, node, "raft.election.started", pre=True)
     found = {kind for kind, _ in kinds(read(story.lines)[0])}
     assert found - {"quorum_lost"} == {"tls_refused"}
-
-
-def test_a_vote_that_a_cut_held_up_moves_no_clock() -> None:
-    story = Story()
-    story.say(10, "n1", "raft.election.started", pre=False, term=2)
-    story.say(10, "n1", "raft.election.won", term=2)
-    story.say(12, "n2", "raft.vote.granted", pre=False, term=2)
-    story.say(12, "n2", "raft.leader.found", leader="a", term=2)
-    assert "clock" not in story.text
-
-
-@pytest.mark.parametrize("skew_s", [40, -40])
-def test_two_links_set_a_clock_better_than_a_vote_that_was_held_up(skew_s: float) -> None:
-    story = Story()
-    story.lose_log("n2")
-    story.start(100 + skew_s, "n2", boot=1)
-    for event in ("peer.link.opened", "peer.link.accepted"):
-        story.say(101 + skew_s, "n2", event, "n1", boot=1)
-    story.lose_log("n1")
-    story.start(100, "n1", boot=1)
-    for event in ("peer.link.opened", "peer.link.accepted"):
-        story.say(101, "n1", event, "n2", boot=1)
-    story.say(110, "n1", "raft.election.started", pre=False, term=2)
-    story.say(110, "n1", "raft.election.won", term=2)
-    story.say(112 + skew_s, "n2", "raft.vote.granted", pre=False, term=2)
-    story.say(112 + skew_s, "n2", "raft.leader.found", leader="a", term=2)
-    assert " is 40.0 s " in story.text
-
-
-@pytest.mark.parametrize(("skew_s", "is_told"), [(40, True), (0, False)])
-def test_links_set_a_clock_although_a_loaded_host_logs_them_late(skew_s: float, is_told: bool) -> None:
-    story = Story()
-    story.lose_log("n2")
-    story.start(100 + skew_s, "n2", boot=1)
-    story.say(101.3 + skew_s, "n2", "peer.link.opened", "n1", boot=1)
-    story.say(101.6 + skew_s, "n2", "peer.link.accepted", "n1", boot=1)
-    story.lose_log("n1")
-    story.start(100, "n1", boot=1)
-    story.say(101, "n1", "peer.link.accepted", "n2", boot=1)
-    story.say(102, "n1", "peer.link.opened", "n2", boot=1)
-    assert ("clock" in story.text) == is_told
-
-
-def test_the_links_of_a_successor_with_the_same_name_move_no_clock() -> None:
-    story = Story()
-    story.link(1, "n2", "n1")
-    story.link(8, "n1", "n2", member="f")
-    assert "clock" not in story.text
-
-
-def test_a_new_member_is_aligned_before_its_name_is_known() -> None:
-    story = Story()
-    story.lose_log("n2")
-    story.start(200, "n2", boot=1)
-    story.link(201, "n2", "n1")
-    story.say(1, "n1", "peer.link.opened", "n2", boot=1, name="")
-    story.say(1, "n1", "peer.link.accepted", "n2", boot=1)
-    assert "The clock of n2 is 3 min ahead." in story.text
 
 
 @pytest.mark.parametrize("sign", ["boot", "term", "link", "start"])
@@ -455,9 +355,8 @@ def test_a_log_that_ends_with_a_request_after_a_silence_proves_no_cut(
     story.say(12, "n1", "peer.link.lost", "n2", direction="out", end="silent")
     for at_s in times_s:
         story.say(at_s, "n2", "http.request.served")
-    story.lines = [one for one in story.lines if one["node"] == "n1"] + shifted(
-        [one for one in story.lines if one["node"] == "n2"], -behind_s
-    )
+    logs = {name: [one for one in story.lines if one["node"] == name] for name in story.names}
+    story.lines = [*chain(*with_skews(logs, {"n1": 0, "n2": -behind_s}).values())]
     assert story.kinds == [kind]
 
 
@@ -1033,12 +932,6 @@ def test_a_cut_names_no_member_that_was_missed_only_after_its_end() -> None:
     story.seq["n1"] += 2
     story.go_on(30)
     assert "n1 and n2 could not reach each other. It lasted 4.0 s." in story.text
-
-
-def test_delayed_news_of_an_election_does_not_outweigh_the_first_links() -> None:
-    links = [(-154.93, "there", True), (-154.93, "back", True)]
-    delayed = [(-153.87, "vote", True), (-153.87, "leader", False), (-153.9, "earlier leader", False)]
-    assert _likeliest([*links, *delayed]) == (False, 2, -154.93)
 
 
 @pytest.mark.parametrize("code", ["old-boot", "earlier-start"])

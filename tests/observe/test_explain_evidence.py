@@ -69,6 +69,7 @@ class Scene:
             for one, to in ((member, other), (other, member)):
                 self.say(one, "peer.link.opened", member=to, name=f"n{to}", boot=self.boots[to])
                 self.say(to, "peer.link.accepted", member=one, name=f"n{one}", boot=self.boots[one])
+                self.say(one, "peer.clock.measured", member=to, name=f"n{to}", least_ms=0, most_ms=0)
 
     def end(self, member: int, *, in_order: bool = False, has_proxy: bool = False) -> None:
         self.now_s += 20

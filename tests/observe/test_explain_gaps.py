@@ -9,15 +9,6 @@ def lines_of(scene: Scene, node: str) -> list[Line]:
     return [line for line in scene.lines if line["node"] == node]
 
 
-def test_links_whose_partners_are_missing_move_no_clock() -> None:
-    scene = Scene(2)
-    early = lines_of(scene, "n1")
-    cut = len(scene.lines)
-    for event in ("peer.link.opened", "peer.link.accepted"):
-        scene.say(2, event, member=1, name="n1", boot=1)
-    assert read(early + scene.lines[cut:])[1].notes == []
-
-
 def test_the_end_of_a_link_alone_does_not_tell_how_a_process_ended() -> None:
     scene = Scene()
     scene.end(3, in_order=True, has_proxy=True)

@@ -8,7 +8,6 @@ from collections.abc import Callable
 import pytest
 
 from coord.observe.explain import jumps
-from coord.observe.explain.clocks import first_links
 from coord.observe.explain.event import parse_time, show_time
 from coord.observe.log import Log, LogContext
 from coord.observe.output import MemoryOutput
@@ -32,10 +31,16 @@ def restart_of_n2(size: int = 3, *, in_order: bool = True) -> tuple[list[Line], 
 
 
 def jumped(lines: list[Line], place: int, by_s: float, node: str = "n2") -> list[Line]:
-    return lines[:place] + [
-        {**one, "ts": show_time((parse_time(one["ts"]) or 0) + by_s)} if one["node"] == node else one
-        for one in lines[place:]
-    ]
+    """Return the lines as they would be if the clock of `node` had been set ahead before the line at `place`."""
+
+    def changed(line: Line) -> Line:
+        is_own = line["node"] == node
+        if "least_ms" in line and (is_own or line["name"] == node):
+            by_ms = round(1000 * (-by_s if is_own else by_s))
+            line = line | {"least_ms": line["least_ms"] + by_ms, "most_ms": line["most_ms"] + by_ms}
+        return line | {"ts": show_time((parse_time(line["ts"]) or 0) + by_s)} if is_own else line
+
+    return [*lines[:place], *map(changed, lines[place:])]
 
 
 def told(lines: list[Line]) -> tuple[list[tuple[str, int]], list[str], list[str]]:
@@ -46,14 +51,17 @@ def told(lines: list[Line]) -> tuple[list[tuple[str, int]], list[str], list[str]
 
 
 @pytest.mark.parametrize("in_order", [True, False])
-@pytest.mark.parametrize("moment", ["while it runs", "between two runs"])
 @pytest.mark.parametrize(
     ("by_s", "words"),
     [(3600, "ahead by about 60 min"), (-3600, "back by about 60 min"), (-110, "back by about 110.0 s")],
 )
-def test_a_jump_changes_no_incident(by_s: float, words: str, moment: str, in_order: bool) -> None:
+def test_a_jump_between_two_runs_changes_no_incident(by_s: float, words: str, in_order: bool) -> None:
     lines, places = restart_of_n2(in_order=in_order)
-    assert told(jumped(lines, places[moment], by_s)) == (told(lines)[0], [], [f"The clock of n2 jumped {words}"])
+    assert told(jumped(lines, places["between two runs"], by_s)) == (
+        told(lines)[0],
+        [],
+        [f"The clock of n2 jumped {words}"],
+    )
 
 
 @pytest.mark.parametrize("by_s", [3600, -3600])
@@ -66,18 +74,6 @@ def test_a_clock_that_is_set_right_again_has_jumped_twice(by_s: float) -> None:
         scene.start(2)
     incidents, unseen, notes = told(jumped(jumped(scene.lines, places[0], by_s), places[1], -by_s))
     assert (incidents, unseen, len(notes)) == (told(scene.lines)[0], [], 2)
-
-
-def test_the_restart_of_another_member_shows_whose_clock_has_jumped() -> None:
-    scene = Scene()
-    place = len(scene.lines)
-    scene.end(1, in_order=True)
-    scene.start(1)
-    assert told(jumped(scene.lines, place, 600)) == (
-        told(scene.lines)[0],
-        [],
-        ["The clock of n2 jumped ahead by about 10 min"],
-    )
 
 
 @pytest.mark.parametrize("moment", ["while it runs", "between two runs", "at the end"])
@@ -141,89 +137,6 @@ def test_a_boot_number_that_a_rolled_back_disk_repeats_is_no_jump(member: int) -
     }
 
 
-@pytest.mark.parametrize("sign", ["linked again after it was gone", "refused for its boot number"])
-def test_a_repeated_boot_number_is_no_jump_although_the_earlier_process_has_left_no_line(sign: str) -> None:
-    scene = Scene()
-    scene.end(2)
-    first = len(scene.lines)
-    scene.start(2)
-    scene.end(2, has_proxy=sign.startswith("refused"))
-    end = len(scene.lines)
-    scene.boots[2] = 1
-    scene.start(2)
-    if sign.startswith("refused"):
-        scene.say(2, "peer.link.refused", member=1, name="n1", code="old-boot", reason="rolled back")
-    scene.end(2)
-    scene.start(2)
-    kept = [one for place, one in enumerate(scene.lines) if one["node"] != "n2" or not first <= place < end]
-    assert told(kept)[2] == []
-
-
-def rollback_of_n2(code: str = "old-boot", quoted: str = "start 1 of n2", *, n3_after_s: float = 0) -> list[Line]:
-    """Return logs that were rotated just before n2 started on an older disk.
-
-    n1 refuses n2, which logs the reason `quoted`. Then n3 refuses n2 as n1 did, and n4 refuses a later start. There
-    is no log of these two.
-    """
-    scene = Scene(2)
-    first = len(scene.lines)
-    scene.end(2)
-    scene.boots[2] = 0
-    scene.start(2)
-    scene.say(1, "peer.hello.refused", member=2, name="n2", code=code, peer="10.0.0.2:1", reason="start 1 of n2")
-    scene.say(2, "peer.link.refused", member=1, name="n1", code=code, reason=f"http://n1: {quoted}")
-    scene.say(2, "peer.link.opened", member=1, name="n1", boot=1)
-    scene.now_s += n3_after_s
-    scene.say(2, "peer.link.refused", member=3, name="n3", code=code, reason="http://n3: start 1 of n2")
-    scene.now_s += 30
-    scene.say(2, "peer.link.opened", member=3, name="n3", boot=1)  # The end of the refusal has its reason too.
-    scene.say(2, "peer.link.refused", member=4, name="n4", code="old-boot", reason="http://n4: start 5 of n2")
-    return scene.lines[first:]
-
-
-def offset_of_n2(lines: list[Line], by_s: float, refuser: str) -> float:
-    """Set the clock of n2 ahead, and return the offset that is found. n1 is renamed, to sort before or after n2."""
-    renamed = json.loads(json.dumps(jumped(lines, 0, by_s)).replace('"n1"', f'"{refuser}"'))
-    offsets = read(renamed)[1].read[0].offsets
-    return offsets.get("n2", 0) - offsets.get(refuser, 0)
-
-
-@pytest.mark.parametrize(("by_s", "refuser"), [(300, "n1"), (-300, "n1"), (300, "n9")])
-@pytest.mark.parametrize("code", ["old-boot", "lost-entries"])
-def test_the_refusal_of_a_rolled_back_member_shows_the_offset_of_its_clock(
-    code: str, by_s: float, refuser: str
-) -> None:
-    assert offset_of_n2(rollback_of_n2(code), by_s, refuser) == pytest.approx(by_s, abs=0.05)
-
-
-DOUBTS = {
-    "the refusals are of different rollbacks": {"quoted": "start 2 of n2"},
-    "n2 has refused the answer of n1, and as in 0.10 does not say so": {"quoted": "start 1 of n1"},
-    "the same copy was put back twice": {"n3_after_s": 1.5},
-    "every rollback has this reason": {"code": "returning"},
-    "the refusal is not for a rollback": {"code": "not-ready"},
-}
-
-
-@pytest.mark.parametrize("refuser", ["n1", "n9"])
-@pytest.mark.parametrize("doubt", DOUBTS)
-def test_two_refusals_that_need_not_be_one_handshake_show_no_offset(doubt: str, refuser: str) -> None:
-    assert offset_of_n2(rollback_of_n2(**DOUBTS[doubt]), 300, refuser) == 0
-
-
-def test_a_link_of_a_process_whose_start_is_missing_is_not_paired_with_one_of_its_successor() -> None:
-    scene = Scene()
-    first = len(scene.lines)
-    for member in (2, 3):
-        scene.end(member, in_order=True)
-        scene.start(member)
-    kept = [one for place, one in enumerate(scene.lines) if one["node"] != "n3" or place >= first]
-    logs = read(kept)[1].read[0]
-    pairs = list(first_links(logs.events, logs.coverage))
-    assert {(one.node, other.node) for one, other in pairs} >= {("n2", "n3"), ("n3", "n2")}
-    assert max(abs(one.logged_s - other.logged_s) for one, other in pairs) < 0.01
-
-
 def test_a_copy_of_a_running_member_is_no_jump() -> None:
     scene = Scene(1)
     original = scene.running[1]
@@ -252,10 +165,3 @@ def test_a_node_logs_a_jump_and_its_earlier_lines_get_the_new_time(by_s: float, 
     incidents, _, jumps = told(lines)
     assert [at_s for _, at_s in incidents] == [pytest.approx(EPOCH_S + by_s - 2, abs=1)]
     assert jumps == [f"The clock of n1 jumped {words}"]
-
-
-@pytest.mark.parametrize("moment", ["while it runs", "between two runs"])
-def test_the_witnesses_of_a_stop_show_on_which_side_of_it_a_small_jump_was(moment: str) -> None:
-    lines, places = restart_of_n2()
-    place = places[moment] + (moment == "while it runs")
-    assert told(jumped(lines, place, -3)) == (told(lines)[0], [], ["The clock of n2 jumped back by about 3.0 s"])

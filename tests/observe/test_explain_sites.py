@@ -24,14 +24,6 @@ def elect_n2(story: Story, at_s: float, term: int, later_s: float) -> None:
     story.say(at_s + 0.2 + later_s, "n3", "raft.leader.found", leader="b", term=term)
 
 
-@pytest.mark.parametrize(("later_s", "has_offset"), [(0.1, False), (-0.1, True), (0.7, True)])
-def test_a_small_offset_needs_an_effect_before_its_cause(later_s: float, has_offset: bool) -> None:
-    story = far()
-    elect_n2(story, 10, 2, later_s)
-    elect_n2(story, 20, 3, later_s)
-    assert bool(read(story.lines)[1].read[0].offsets) == has_offset
-
-
 def test_the_pause_is_told_although_a_follower_seems_to_know_the_winner_first() -> None:
     story = far()
     story.say(9.8, "n1", "node.process.failed", error="DiskError")

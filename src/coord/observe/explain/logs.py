@@ -244,17 +244,22 @@ class Logs:
         members = {*self.voters(inf), *(self.name(member) for member in self._joined_s)}
         if missing := sorted(name for name in members - self.nodes if not self.is_removed(name, inf)):
             yield f"There is no log of {listed(missing)}, so this report may be incomplete."
-        if len(groups := sorted(self.clock_groups, key=len, reverse=True)) > 1:
-            which = "The clocks" if len(groups[0]) == 1 else f"The clocks of {listed(sorted(groups[0]))} and the others"
-            yield (
-                f"{which} have not been compared, because the logs have no measurement. If they differ, the order, "
-                "lengths and causes in this report may be wrong."
-            )
         yield from self.coverage.gaps(self.nodes)
         linked_s = {self.other(event): event.at_s for event in self.named("peer.link.opened", "peer.link.accepted")}
         for node in sorted(self.nodes):
             if -inf < (last_s := self.coverage.last_s(node)) < linked_s.get(node, -inf) - _RECOVERY_S:
                 yield f"The log of {node} ends at {show_second(last_s)}, but {node} was still running after that."
+        if len(self.clock_groups) > 1:
+            most = max(self.clock_groups, key=len)
+            others = listed(sorted(frozenset.union(*self.clock_groups) - most))
+            yield (
+                f"The clocks have not been compared{f' with {others}' if len(most) > 1 else ''}, because the logs "
+                "have no measurement. If they differ, a fault may be listed twice, or with a wrong length or cause."
+            )
+
+    def on_clock_of(self, node: str) -> frozenset[str]:
+        """Return the nodes whose times can be compared with those of `node`, which is one of them."""
+        return next((group for group in self.clock_groups if node in group), frozenset({node}))
 
     def named(self, *names: str, since_s: float = -inf, until_s: float = inf) -> list[Event]:
         """Return the events that have one of these names and lie in the given period, in time order."""

@@ -28,12 +28,17 @@ def with_repeats_joined(logs: Logs, findings: Sequence[Finding]) -> Iterator[Fin
         series for series in _series(one for one in findings if one.links) if _count(logs, series) >= _TIMES_MIN
     ]
     repeated += [series for series in _crash_loops(findings) if len(series) >= _TIMES_MIN]
-    series_of = {one: series for series in repeated for one in series}
+    series_of = {one: series for series in repeated if _is_on_one_clock(logs, series) for one in series}
     for finding in findings:
         if finding not in series_of:
             yield finding
         elif finding is series_of[finding][0]:
             yield _join(logs, series_of[finding]) if finding.links else _join_deaths(series_of[finding])
+
+
+def _is_on_one_clock(logs: Logs, series: list[Finding]) -> bool:
+    """Return whether one clock has timed all findings. By clocks that differ, a single fault looks like several."""
+    return bool(set.intersection(*({logs.on_clock_of(event.node) for event in one.events} for one in series)))
 
 
 def _count(logs: Logs, series: list[Finding]) -> int:

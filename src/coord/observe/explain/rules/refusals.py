@@ -187,11 +187,11 @@ def _may_pass(logs: Logs, name: str, run: list[Event]) -> bool:
     """
     first = run[0]
     code = run[0].text("code")
-    # The clock of a member that never had a link cannot be aligned with the others. So look for the removal in the same
-    # log that has the refusal.
+    # The clock of a member that never had a link has not been compared with the others. So look for the removal in the
+    # same log that has the refusal.
     recent = logs.events_of(first.node, first.at_s - _PASSING_S, first.at_s + _PASSING_S)
     is_recent = any(one.name == "cluster.member.removed" for one in recent)
-    is_recent |= bool(logs.offsets) and first.node == name
+    is_recent |= logs.on_clock_of(first.node) != logs.nodes
     is_long_gone = code == "removed" and not is_recent and logs.is_removed(name, first.at_s - _PASSING_S)
     starts = logs.named(STARTED, since_s=first.at_s - _PASSING_S, until_s=first.at_s)
     # A first start can seem to come after the removal, because the clock of a new member may not be aligned either.

@@ -1,0 +1,89 @@
+"""`coord explain` aligns clocks by the nodes' measurements alone, and says less without them."""
+
+from __future__ import annotations
+
+import pytest
+
+from .test_explain_doubt import Story
+from .test_explain_evidence import Line, Scene, read
+from .test_explain_jumps import jumped, restart_of_n2, told
+
+
+def unmeasured(lines: list[Line], *nodes: str) -> list[Line]:
+    """Replace the measurements by and of these nodes with other lines, so that no gap is left."""
+    return [
+        one | {"event": "wal.segment.rolled"} if "least_ms" in one and {one["node"], one["name"]} & {*nodes} else one
+        for one in lines
+    ]
+
+
+@pytest.mark.parametrize(
+    ("least_ms", "most_ms", "notes"),
+    [
+        (40_000, 40_400, ["The clock of n2 is 40.0 s ahead."]),
+        (-40_400, -40_000, ["The clock of n2 is 40.0 s behind."]),
+        (500, 501, ["The clock of n2 is 500 ms ahead."]),
+        (-1, 990, []),
+        (30_000, 40_000, []),
+        ("soon", None, []),
+    ],
+)
+def test_the_offset_is_the_least_that_was_measured(least_ms: object, most_ms: object, notes: list[str]) -> None:
+    story = Story(3)
+    story.say(5, "n1", "peer.clock.measured", "n2", least_ms=least_ms, most_ms=most_ms)
+    story.lines = unmeasured(story.lines[:-1], "n2") + story.lines[-1:]
+    assert read(story.lines)[1].notes == notes
+
+
+@pytest.mark.parametrize("by_s", [300, -300])
+def test_a_wrong_clock_changes_no_incident(by_s: float) -> None:
+    lines, _ = restart_of_n2()
+    assert told(jumped(lines, 0, by_s)) == told(lines)
+
+
+@pytest.mark.parametrize(("nodes", "words"), [(["n1", "n2"], "compared,"), (["n2"], "compared with n2,")])
+def test_without_a_measurement_no_offset_is_guessed_and_the_report_says_so(nodes: list[str], words: str) -> None:
+    lines = unmeasured(jumped(restart_of_n2()[0], 0, 300), *nodes)
+    explainer = read(lines)[1]
+    assert (explainer.notes, explainer.read[0].offsets) == ([], {})
+    assert explainer.unseen[-1].startswith(f"The clocks have not been {words}")
+    assert "clock" not in str(read(one for one in lines if one["node"] == "n2")[1].unseen)
+
+
+def test_one_death_by_three_clocks_is_no_crash_loop() -> None:
+    scene = Scene(4)
+    scene.end(4)
+    scene.start(4)
+    lines = unmeasured(jumped(jumped(scene.lines, 0, 60), 0, 120, "n3"), "n1", "n2", "n3")
+    assert not any("times" in one.summary for one in read(lines)[0])
+    for _ in range(2):
+        scene.end(4)
+        scene.start(4)
+    (loop,) = read(unmeasured(scene.lines, "n1", "n2", "n3"))[0]
+    assert "3 times" in loop.summary
+
+
+@pytest.mark.parametrize("by_s", [3600, -3600])
+@pytest.mark.parametrize("is_measured_again", [False, True])
+def test_measurements_from_before_a_jump_still_count(by_s: float, is_measured_again: bool) -> None:
+    scene = Scene()
+    scene.end(2)
+    scene.start(2)
+    scene.now_s += 30
+    place = len(scene.lines)
+    scene.say(2, "node.clock.jumped", direction="ahead" if by_s > 0 else "back", ms=abs(by_s) * 1000)
+    if is_measured_again:
+        scene.say(2, "peer.clock.measured", member=1, name="n1", least_ms=0, most_ms=0)
+    lines = jumped(scene.lines, place, by_s)
+    assert told(lines)[:2] == told(scene.lines[:place])[:2]
+    assert read(lines)[1].read[0].offsets == {"n2": pytest.approx(by_s, abs=0.01)}
+
+
+@pytest.mark.parametrize("node", ["n1", "n2", "n3"])
+def test_after_a_power_cut_the_clock_that_differs_from_most_has_jumped(node: str) -> None:
+    scene = Scene()
+    place = len(scene.lines)
+    scene.running.clear()
+    for member in scene.voters:
+        scene.start(member)
+    assert told(jumped(scene.lines, place, 600, node))[2] == [f"The clock of {node} jumped ahead by about 10 min"]
