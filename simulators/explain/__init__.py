@@ -90,6 +90,7 @@ The judge fails if an incident is invented, if a question lacks its true answer,
 
 Two inventions are known. A stop reads as a death if only its own lines are lost, and no other member saw it. A member
 on a rolled-back disk logs a lost lock again, so that loss gets a late time if the first line about it is missing.
+Logs whose clocks differ, and that have lost all measurements, can mislead in more ways. The report warns of that.
 
 Most misses are a leader's rollback that no member notices, and cuts of two seconds that leave hardly a line.
 

@@ -87,3 +87,22 @@ def test_after_a_power_cut_the_clock_that_differs_from_most_has_jumped(node: str
     for member in scene.voters:
         scene.start(member)
     assert told(jumped(scene.lines, place, 600, node))[2] == [f"The clock of {node} jumped ahead by about 10 min"]
+
+
+@pytest.mark.parametrize("is_compared", [True, False])
+def test_an_expiry_is_ordered_against_another_nodes_lines_only_by_compared_clocks(is_compared: bool) -> None:
+    story = Story()
+    story.say(10, "n2", "lease.connection.closed", leases=["7"])
+    story.say(12, "n1", "lease.holder.expired", lease="7", locks=["x"], counted_from="renewal", silent_ms=3000)
+    (lost,) = read(story.lines if is_compared else unmeasured(story.lines, "n2"))[0]
+    assert lost.facts is not None
+    assert lost.facts.losses[0].closed_on == ("n2" if is_compared else "")
+
+
+@pytest.mark.parametrize("is_compared", [True, False])
+def test_a_refusal_is_long_after_a_removal_only_by_compared_clocks(is_compared: bool) -> None:
+    story = Story(3)
+    story.say(10, "n3", "cluster.member.removed", "n2")
+    story.say(80, "n1", "peer.hello.refused", "n2", code="removed")
+    incidents = read(story.lines if is_compared else unmeasured(story.lines, "n3"))[0]
+    assert [one.kind for one in incidents] == ["peer_refused"] * is_compared
