@@ -103,6 +103,6 @@ def test_an_expiry_is_ordered_against_another_nodes_lines_only_by_compared_clock
 def test_a_refusal_is_long_after_a_removal_only_by_compared_clocks(is_compared: bool) -> None:
     story = Story(3)
     story.say(10, "n3", "cluster.member.removed", "n2")
-    story.say(80, "n1", "peer.hello.refused", "n2", code="removed")
+    story.say(25, "n1", "peer.hello.refused", "n2", code="removed")
     incidents = read(story.lines if is_compared else unmeasured(story.lines, "n3"))[0]
     assert [one.kind for one in incidents] == ["peer_refused"] * is_compared
