@@ -106,3 +106,29 @@ def test_a_refusal_is_long_after_a_removal_only_by_compared_clocks(is_compared: 
     story.say(25, "n1", "peer.hello.refused", "n2", code="removed")
     incidents = read(story.lines if is_compared else unmeasured(story.lines, "n3"))[0]
     assert [one.kind for one in incidents] == ["peer_refused"] * is_compared
+
+
+@pytest.mark.parametrize(("by_s", "down_s", "is_jump"), [(0.8, 0, False), (3, 0, True), (3, 86_400, False)])
+def test_a_small_change_or_a_drift_between_two_runs_is_no_jump(by_s: float, down_s: float, is_jump: bool) -> None:
+    scene = Scene()
+    scene.end(2)
+    place = len(scene.lines)
+    scene.now_s += down_s
+    scene.start(2)
+    assert bool(told(jumped(scene.lines, place, by_s))[2]) == is_jump
+
+
+def test_a_quick_measurement_counts_before_a_newer_slow_one() -> None:
+    story = Story(3)
+    story.say(5, "n1", "peer.clock.skewed", "n2", least_ms=2000, most_ms=2001)
+    story.say(6, "n1", "peer.clock.skewed", "n2", least_ms=1200, most_ms=2001)
+    story.go_on(20)
+    assert read(story.lines)[1].notes == ["The clock of n2 is 2.0 s ahead."]
+
+
+def test_a_repeated_measurement_is_of_the_clock_as_it_was_before_a_jump() -> None:
+    story = Story(3)
+    story.say(70, "n2", "node.clock.jumped", direction="ahead", ms=60_000)
+    story.say(80, "n1", "peer.clock.measured", "n2", least_ms=0, most_ms=0, age_ms=75_000)
+    story.go_on(200)
+    assert read(story.lines)[1].read[0].offsets == {"n2": pytest.approx(60)}
