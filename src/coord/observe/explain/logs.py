@@ -160,6 +160,8 @@ class Logs:
         self.replaced_s = cluster.replaced_s
         self.coverage = coverage
         self.offsets = offsets
+        self.clock_groups: list[frozenset[str]] = []
+        """The sets of nodes whose clocks have been compared with each other."""
         self.events = sorted(cluster.events, key=_ORDER)
         self.nodes = frozenset({run.node for run in cluster.runs} | {event.node for event in self.events})
         """The names of the members for which a log was provided."""
@@ -248,6 +250,17 @@ class Logs:
         for node in sorted(self.nodes):
             if -inf < (last_s := self.coverage.last_s(node)) < linked_s.get(node, -inf) - _RECOVERY_S:
                 yield f"The log of {node} ends at {show_second(last_s)}, but {node} was still running after that."
+        if len(self.clock_groups) > 1:
+            most = max(self.clock_groups, key=len)
+            others = listed(sorted(frozenset.union(*self.clock_groups) - most))
+            yield (
+                f"The clocks have not been compared{f' with {others}' if len(most) > 1 else ''}, because the logs "
+                "have no measurement. If they differ, a fault may be listed twice, or with a wrong length or cause."
+            )
+
+    def on_clock_of(self, node: str) -> frozenset[str]:
+        """Return the nodes whose times can be compared with those of `node`, which is one of them."""
+        return next((group for group in self.clock_groups if node in group), frozenset({node}))
 
     def named(self, *names: str, since_s: float = -inf, until_s: float = inf) -> list[Event]:
         """Return the events that have one of these names and lie in the given period, in time order."""
