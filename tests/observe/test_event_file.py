@@ -38,7 +38,7 @@ class Host:
         self.disk.restart()
         self.boot += 1
         self.log = log = RecordingLog()
-        log.begin(lambda: int(self.now_s * 1e9), lambda: self.now_s)
+        log.begin(lambda: int(self.now_s * 1e9), lambda: self.now_s, b"run")
         log.context = lambda: LogContext("n1", 0xC1)
         self.say("first")
         self.file = EventFile(self.disk, PATH, self.boot, log, lambda: self.now_s, lambda: self.now_s - self.booted_s)

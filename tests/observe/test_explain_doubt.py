@@ -28,6 +28,7 @@ class Story:
     def __init__(self, size: int = 2) -> None:
         self.lines: list[Line] = []
         self.seq: dict[str, int] = {}
+        self.runs: dict[str, str] = {}
         self.names = list(IDS)[:size]
         for name in self.names:
             self.start(0, name, boot=1)
@@ -39,10 +40,11 @@ class Story:
         self.seq[node] += 1
         frame = {"ts": show_time(1000 + at_s), "node": node, "event": event, "seq": self.seq[node], "cluster": "c1"}
         other = {"name": about, "member": IDS[about]} if about else {}
-        self.lines.append({**frame, "term": 1, "role": "follower", **other, **fields})
+        self.lines.append({**frame, "run": self.runs[node], "term": 1, "role": "follower", **other, **fields})
 
     def start(self, at_s: float, node: str, **identity: Any) -> None:
         self.seq[node] = 0
+        self.runs[node] = f"r{len(self.lines)}"
         early: dict[str, Any] = {"cluster": "0", "role": "", "term": 0}
         self.say(at_s, node, "node.process.started", **early)
         self.say(at_s, node, "node.identity.loaded", **early | {"member": IDS[node], "incarnation": node} | identity)
@@ -466,7 +468,7 @@ def test_the_last_silence_is_kept_when_a_long_log_is_merged_in_parts(monkeypatch
     numbering = coverage.Numbering("n1")
     times_s = [1.0, 2.0, 2.1, 9.0, 9.1, 9.2]
     for seq in (3, 4, 5, 6, 1, 2):
-        numbering.add("c1", times_s[seq - 1], seq, True, 0)
+        numbering.add("r1", "c1", times_s[seq - 1], seq, True, 0)
     covered = coverage.Coverage(numbering.runs(), {"n1": 1}, -inf)
     assert covered.last_silence("n1", covered.whole_until("n1", 5)) == pytest.approx((1.1, 8))
     assert covered.last_silence("n2", covered.whole_until("n2", 5)) == (-inf, -inf)

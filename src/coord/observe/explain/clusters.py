@@ -5,21 +5,19 @@ Names are not enough for that, because the members of different clusters may hav
 
 from __future__ import annotations
 
-from bisect import bisect_left, bisect_right
+from bisect import bisect_right
 from collections import defaultdict
-from itertools import pairwise
+from collections.abc import Iterator
 from math import inf
-from operator import attrgetter
 from typing import Final
 
 from attrs import define, evolve, field
 
-from coord.observe.explain.coverage import Run
-from coord.observe.explain.event import Event, level_of
-from coord.observe.explain.fields import read_cluster
+from coord.observe.explain.coverage import Run, Stretch
+from coord.observe.explain.event import STARTED, Event, level_of
+from coord.observe.explain.fields import read_cluster, read_run
 from coord.reasons import ReasonCode
 
-_LOGGED: Final = attrgetter("logged_s")
 _RESTORED_REVISION_MIN: Final = 10**9
 """A restore raises the revision by at least this much (S27), so a revision this high indicates a restored cluster."""
 _FAMILY: Final = slice(-8, None)
@@ -41,45 +39,35 @@ class Cluster:
 
 def split_clusters(runs: list[Run], events: list[Event]) -> dict[str, Cluster]:
     """Group the runs and events by cluster id. Those whose cluster cannot be determined get the empty id."""
-    early = {(run.node, one.first_s, one.first_seq): run for run in runs for one in run.stretches if not one.cluster}
-    run_of = {event: run for event in events if (run := early.get((event.node, event.logged_s, event.seq)))}
-    # A process that exits early never logs its cluster id. Infer the id from another process that used the same data
-    # directory, or else from the node's name.
-    directories = {run: one.text("incarnation") for one, run in run_of.items() if one.name == "node.identity.loaded"}
+    run_of = dict(_runs_of(runs, events))
+    # A process that exits early never logs its cluster id. It may have logged its data directory, though.
+    directories = {run: one.text("incarnation") for one, run in run_of.items() if one.name == STARTED}
     for event, run in run_of.items():
-        if event.name == "node.arrival.joined" and not run.cluster and not run.is_mixed:
+        if event.name == "node.arrival.joined" and not run.cluster:
             run.cluster = read_cluster(event.line.get("cluster_id"))
-    known: dict[tuple[str, str], set[str]] = defaultdict(set)
-    for run in runs:
-        if run.cluster:
-            for key in (("", ""), (run.node, ""), (run.node, "" if run.is_mixed else directories.get(run, ""))):
-                known[key].add(run.cluster)
+    named = {run.cluster for run in runs} - {""}
+    only = min(named) if len(named) == 1 else ""
+    used: dict[tuple[str, str], set[str]] = defaultdict(set)
+    for run, directory in directories.items():
+        used[run.node, directory] |= {run.cluster} - {""}
+    # A node that founds a cluster on a new directory is no longer the known member of that name.
+    members = {run.node for run in runs if run.cluster}
+    founders = {run for one, run in run_of.items() if founds(one) and run in directories and run.node in members}
 
-    def only_cluster(node: str, directory: str = "") -> str:
-        found = known[node, directory] or known[node, ""] or known["", ""]
-        return min(found) if len(found) == 1 else ""
+    def cluster_of(run: Run) -> str:
+        found = used[run.node, directories.get(run, "")]
+        return run.cluster or (min(found) if len(found) == 1 else "" if run in founders else only)
 
     clusters: dict[str, Cluster] = defaultdict(Cluster)
-    ids = {run: run.cluster or only_cluster(run.node, directories.get(run, "")) for run in runs}
-    _forget_outlived(ids, {run for run in runs if directories.get(run) and known[run.node, directories[run]]})
-    # If a node founds a cluster on a different data directory than the known member of that name used, it has started a
-    # new cluster. Do not assign its lines to the known one.
-    founders = {run for one, run in run_of.items() if founds(one) and run in directories and not run.cluster}
-    ids |= {run: "" for run in founders if known[run.node, ""] and not known[run.node, directories[run]]}
-    for before, run, after in zip(runs, runs[1:], runs[2:], strict=False):
-        if not ids[run] and before.node == after.node and ids[before] == ids[after]:
-            ids[run] = ids[before] if run.stretches[0].first_place == before.stretches[-1].last_place + 1 else ""
+    # The lines of a second process beside a running member would look like a restart, so only its errors are kept.
+    second = {run for one, run in run_of.items() if ends_second_process(one) and run.is_one_process}
     for run in runs:
-        if run.is_mixed and not only_cluster(""):
-            ids[run] = ""
-            run.stretches = [one for one in run.stretches if one.cluster]
-        if run.stretches:
-            clusters[run.cluster or ids[run]].runs.append(run)
+        if run not in second:
+            clusters[cluster_of(run)].runs.append(run)
     for event in events:
-        cluster = event.cluster or (ids[run_of[event]] if event in run_of else only_cluster(event.node))
-        clusters[cluster].events.append(event)
-    for one in clusters.values():
-        _drop_second_processes(one)
+        own = run_of.get(event)
+        if own not in second or level_of(event.name, event.line):
+            clusters[event.cluster or (cluster_of(own) if own else only)].events.append(event)
     _find_restores(clusters)
     return dict(clusters)
 
@@ -92,54 +80,26 @@ def ends_second_process(event: Event) -> bool:
     return event.reason_code == ReasonCode.SECOND_PROCESS
 
 
-def _drop_second_processes(cluster: Cluster) -> None:
-    """Remove the lines of duplicate processes that were started beside a running member.
+def _runs_of(runs: list[Run], events: list[Event]) -> Iterator[tuple[Event, Run]]:
+    """Yield each numbered event with the run that has its line."""
+    found: dict[tuple[str, str, str], list[tuple[Stretch, Run]]] = defaultdict(list)
+    for one, run in sorted(((one, run) for run in runs for one in run.stretches), key=_first):
+        found[run.node, one.run, one.cluster].append((one, run))
+    for event in events:
+        own = found[event.node, read_run(event.line.get("run")), event.cluster]
+        if place := bisect_right(own, (event.logged_s, event.seq), key=_first):
+            one, run = own[place - 1]
+            if one.first_seq <= event.seq <= one.last_seq:
+                yield event, run
 
-    Only their warnings and errors are kept. Their other lines would look like a restart of the member.
-    """
-    ends = {(one.node, one.logged_s, one.seq) for one in cluster.events if ends_second_process(one)}
-    second = {
-        run
-        for run in cluster.runs
-        if (run.node, run.stretches[-1].last_s, run.stretches[-1].last_seq) in ends
-        and all(later.follows(one.last_seq) for one, later in pairwise(run.stretches))
-    }
-    lines: set[Event] = set()
-    for run in second:
-        first = run.stretches[0]
-        last = run.stretches[-1]
-        begin = bisect_left(cluster.events, first.first_s, key=_LOGGED)
-        during = cluster.events[begin : bisect_right(cluster.events, last.last_s, key=_LOGGED)]
-        lines.update(one for one in during if one.node == run.node and first.first_seq <= one.seq <= last.last_seq)
-    cluster.runs = [run for run in cluster.runs if run not in second]
-    cluster.events = [one for one in cluster.events if one not in lines or level_of(one.name, one.line)]
+
+def _first(pair: tuple[Stretch, Run]) -> tuple[float, int]:
+    return pair[0].first_s, pair[0].first_seq
 
 
 def founds(event: Event) -> bool:
     """Return whether an event is a founding member's first start, which lists the initial voters at term 0."""
     return event.name == "raft.state.restored" and not event.term and bool(event.texts("voters"))
-
-
-def _forget_outlived(ids: dict[Run, str], certain: set[Run]) -> None:
-    """Undo cluster assignments that were only guessed from a node's name, and are probably out of date.
-
-    A guess is dropped if the guessed cluster's logs had ended before the process started, and a newer cluster began
-    after they ended.
-    """
-    times: dict[str, list[float]] = defaultdict(list)
-    for run in ids:
-        if run.cluster:
-            times[run.cluster] += [run.stretches[0].first_s, run.stretches[-1].last_s]
-    last_s = {cluster: max(found) for cluster, found in times.items()}
-    newest_s = max(map(min, times.values()), default=-inf)
-    for run, cluster in ids.items():
-        if (
-            cluster
-            and not run.cluster
-            and run not in certain
-            and last_s[cluster] < min(newest_s, run.stretches[0].first_s)
-        ):
-            ids[run] = ""
 
 
 def _addresses(cluster: Cluster) -> set[str]:

@@ -1,14 +1,15 @@
 """Works out which time spans the logs cover for each process, and where lines are missing.
 
-A process numbers its lines from 1 in the field `seq`, including lines that its log level hides. So a jump in `seq`
-reveals every gap, except at the end: nothing shows whether more lines followed the last one that was read.
+Each line names its process in the field `run`, and has a number in `seq`, which also counts the lines that the log
+level hides. So a jump in `seq` reveals every gap, except at the end: nothing shows whether more lines followed the last
+one that was read.
 """
 
 from __future__ import annotations
 
 from bisect import bisect_right
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from itertools import pairwise
 from math import inf
 from operator import attrgetter, itemgetter
@@ -21,8 +22,6 @@ from coord.observe.explain.event import counted, listed, show_second
 STRETCHES_MAX: Final = 10_000
 """At most this many stretches of consecutive log lines are kept for each node. Beyond that they are merged, and the
 oldest are dropped."""
-_CONCURRENT_MAX: Final = 8
-_STARTING_S: Final = 60.0
 _SILENCE_S: Final = 0.25
 _FIRST: Final = attrgetter("first_s", "first_seq")
 Span = tuple[float, float]
@@ -32,10 +31,12 @@ Span = tuple[float, float]
 class Stretch:
     """A sequence of consecutive log lines of one process, with no line missing.
 
-    `cluster` is empty for the first lines of a process, which does not know its cluster id yet. `first_place` and
-    `last_place` are positions among the node's lines, in the order in which they were read.
+    `run` is empty if the lines do not name their process. `cluster` is empty for the first lines of a process, which
+    does not know its cluster id yet. `first_place` and `last_place` are positions among the node's lines, in the order
+    in which they were read.
     """
 
+    run: str
     cluster: str
     first_s: float
     first_seq: int
@@ -58,15 +59,17 @@ class Stretch:
 class Run:
     """The log lines of one process of a node, as a list of gap-free stretches.
 
-    A gap between two stretches may hide a restart, in which case they really belong to different processes.
+    If the lines do not name their process, a gap between two stretches may hide a restart.
     """
 
     node: str
     stretches: list[Stretch] = field(factory=list)
     cluster: str = ""
-    is_mixed: bool = False
-    """True if the first log lines that are attributed to this process may belong to a different process than the rest.
-    That is so if a gap follows them, or if two processes with the same node name started at the same time."""
+
+    @property
+    def is_one_process(self) -> bool:
+        """True if no restart can hide among these lines, because they name their process or have no gap."""
+        return bool(self.stretches[0].run) or all(b.follows(a.last_seq) for a, b in pairwise(self.stretches))
 
 
 class Numbering:
@@ -80,64 +83,56 @@ class Numbering:
         self._stretches: list[Stretch] = []
         self._count = 0
 
-    def add(self, cluster: str, at_s: float, seq: int, is_info: bool, debug_lines: int) -> None:
+    def add(self, run: str, cluster: str, at_s: float, seq: int, is_info: bool, debug_lines: int) -> None:
         """Record the time and the sequence number of one log line."""
-        self._count += 1
-        self._stretches.append(Stretch(cluster, at_s, seq, at_s, seq, is_info, self._count, self._count, debug_lines))
+        place = self._count = self._count + 1
+        self._stretches.append(Stretch(run, cluster, at_s, seq, at_s, seq, is_info, place, place, debug_lines))
         if len(self._stretches) > STRETCHES_MAX:
             self._stretches = self._joined()[-STRETCHES_MAX // 2 :]
 
     def _joined(self) -> list[Stretch]:
         joined: list[Stretch] = []
-        latest: dict[str, Stretch] = {}
+        latest: dict[tuple[str, str], Stretch] = {}
         for one in sorted(self._stretches, key=_FIRST):
-            last = latest.get(one.cluster)
+            last = latest.get(key := (one.run, one.cluster))
             if last and (
                 (one.first_s <= last.last_s and last.first_seq <= one.first_seq <= last.last_seq)
-                or (one.cluster and one.follows(last.last_seq))
+                or (any(key) and one.follows(last.last_seq))
             ):
                 if one.first_s > last.last_s + _SILENCE_S:
                     last.silence = last.last_s, one.first_s
                 last.silence = max(last.silence, one.silence)
                 last.last_s = max(last.last_s, one.last_s)
-                last.last_seq = max(last.last_seq, one.last_seq)
-                last.last_place = max(last.last_place, one.last_place)
+                if one.last_seq > last.last_seq:
+                    last.last_seq, last.last_place = one.last_seq, one.last_place
                 last.has_info |= one.has_info
             else:
-                latest[one.cluster] = evolve(one)
-                joined.append(latest[one.cluster])
+                latest[key] = evolve(one)
+                joined.append(latest[key])
         return joined
 
     def runs(self) -> list[Run]:
         """Return the node's lines grouped into one `Run` per process, oldest first."""
         runs: list[Run] = []
-        for one in self._joined():
-            run = _continued(runs[-_CONCURRENT_MAX:], one)
-            if run is None:
+        latest: dict[str, Run] = {}
+        stretches = self._joined()
+        # Where clusters share a name, lines without a `run` are told apart only by their places in the input.
+        by_place = len({one.cluster for one in stretches} - {""}) > 1
+        before: dict[int, Run] = {}
+        for one in stretches:
+            is_placed = by_place and not one.run
+            run = before.get(one.first_place - 1) if is_placed else latest.get(one.run)
+            if run is None or run.cluster not in ("", one.cluster) or not _continues(one, run, is_placed):
                 runs.append(run := Run(self._node))
-            elif not run.cluster and not one.follows(run.stretches[-1].last_seq):
-                run.is_mixed = True
             run.stretches.append(one)
             run.cluster = one.cluster
+            latest[one.run] = before[one.last_place] = run
         return runs
 
 
-def _continued(runs: list[Run], one: Stretch) -> Run | None:
-    """Return the process run that the stretch `one` continues, or None if it belongs to a new process."""
-    fitting = [run for run in runs if run.cluster in ("", one.cluster)]
-    exact = [run for run in fitting if one.follows(run.stretches[-1].last_seq)]
-    if in_file := [run for run in exact if run.stretches[-1].last_place + 1 == one.first_place]:
-        return in_file[-1]
-    exact = [run for run in exact if not run.cluster]
-    # Several processes may have a last sequence number that the new lines would continue, such as a process that failed
-    # to start. Ignore those that ended before the latest of them began.
-    exact = [run for run in exact if run.stretches[-1].last_s >= exact[-1].stretches[0].first_s]
-    if exact and (exact[-1] is runs[-1] or one.first_s < exact[-1].stretches[-1].last_s + _STARTING_S):
-        for run in exact:
-            run.is_mixed |= len(exact) > 1
-        return exact[-1]
-    latest = fitting[-1:] if one.cluster else [run for run in runs[-1:] if not run.cluster]
-    return next((run for run in latest if run.stretches[-1].last_seq < one.first_seq), None)
+def _continues(one: Stretch, run: Run, needs_next: bool) -> bool:
+    last = run.stretches[-1]
+    return one.run == last.run and (one.follows(last.last_seq) if needs_next else one.first_seq > last.last_seq)
 
 
 class Coverage:
@@ -180,7 +175,13 @@ class Coverage:
         self._has_info[node] = any(one.has_info for one in run.stretches)
 
     def add_gap(self, node: str, since_s: float, until_s: float) -> None:
-        """Mark a node's log as incomplete between two times, even though its sequence numbers show no gap."""
+        """Mark a node's log as incomplete between two times, even though its sequence numbers show no gap.
+
+        No line can be missing unnoticed before the last line of a process that names itself.
+        """
+        place = bisect_right(self._starts[node], since_s)
+        if place and (last := self._runs[node][place - 1].stretches[-1]).run:
+            since_s = max(since_s, last.last_s - self._offsets.get(node, 0.0))
         if since_s < until_s and self.is_whole(node, since_s, until_s):
             self._hidden[node].append((since_s, until_s))
             for spans in (self._running[node], self._whole[node]):
@@ -265,7 +266,7 @@ class Coverage:
         """Return the time of a node's last line."""
         return self._whole[node][-1][1] if self._whole[node] else -inf
 
-    def gaps(self, nodes: Iterable[str]) -> Iterator[str]:
+    def gaps(self, nodes: Collection[str]) -> Iterator[str]:
         """Yield sentences for the report that describe which lines are missing from the logs of these nodes."""
         quiet = []
         for node in sorted(nodes):
@@ -275,6 +276,8 @@ class Coverage:
             elif len(runs) < len(self._runs[node]):
                 quiet.append(node)
             yield from self._gaps_of(node, runs)
+        if unnamed := sorted(node for node in nodes if not all(run.stretches[0].run for run in self._runs[node])):
+            yield f"Some log lines of {listed(unnamed)} do not name their process (run), so a restart may be missed."
         if quiet:
             yield (
                 f"Info-level log lines are missing for {listed(quiet)}, so starts, stops and elections may not be "

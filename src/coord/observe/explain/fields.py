@@ -12,10 +12,14 @@ from math import isfinite
 from typing import Final
 
 from coord.observe.event_spec import LIST_ITEMS_SHOWN, Kind
-from coord.observe.events import CATALOGUE
+from coord.observe.events import CATALOGUE, ENTRY_FIELDS
 
 TEXT_MAX: Final = 1_100
-COMMON: Final = {"term": Kind.INT, "seq": Kind.INT, "debug_lines": Kind.INT, "suppressed": Kind.INT, "began": Kind.BOOL}
+COMMON: Final = {
+    **dict.fromkeys(("term", "seq", "debug_lines", "suppressed"), Kind.INT),
+    "began": Kind.BOOL,
+    **ENTRY_FIELDS,
+}
 """The types of the non-text fields that any event can have."""
 _FIELDS_MAX: Final = 40
 _INT_MAX: Final = 2**63
@@ -49,6 +53,11 @@ def read_seq(value: object) -> int:
 def read_cluster(value: object) -> str:
     """Return the id of a line's cluster, or an empty text if the node did not know it yet."""
     return value[:16] if isinstance(value, str) and value != "0" and value.isalnum() else ""
+
+
+def read_run(value: object) -> str:
+    """Return the id of a line's process, or an empty text if the line does not name it."""
+    return value[:32] if isinstance(value, str) else ""
 
 
 def _typed(text: str, kind: Kind | None) -> object:

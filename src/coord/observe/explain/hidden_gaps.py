@@ -1,7 +1,7 @@
 """Finds gaps in a node's log that its sequence numbers do not reveal.
 
-That happens if the last lines of a process are missing, or if the numbers of two processes line up by chance. Such a
-gap is detected when other lines prove that something happened which the node would have logged, but its log lacks it.
+That happens if the last lines of a process are missing, or whole processes. Lines without a `run` can also hide a gap
+where the numbers of two processes line up. Other lines then prove something that the node would have logged.
 """
 
 from __future__ import annotations
@@ -33,7 +33,6 @@ def hidden_gaps(logs: Logs) -> Iterator[Gap]:
         # written.
         own = [one for one in logs.events_of(node) if one.seq and not one.is_end]
         yield from _skipped_boots(own)
-        yield from _unlogged_starts(logs, own, opened[node])
         yield from _unlogged_links(logs, own, opened[node])
         if logs_terms:
             yield from _unlogged_terms(own)
@@ -43,7 +42,7 @@ def _skipped_boots(own: list[Event]) -> Iterator[Gap]:
     boots: dict[str, float] = {}
     restart: Gap | None = None
     for before, event in pairwise([*own[:1], *own]):
-        if event.seq <= before.seq:
+        if event.seq <= before.seq or event.text("run") != before.text("run"):
             restart = before, event.at_s
         if event.name == STARTED:
             directory = event.text("incarnation")
@@ -62,15 +61,6 @@ def _gap_across(logs: Logs, own: list[Event], before: Event, at_s: float) -> Ite
     until_s = own[place].at_s if place < len(own) else logs.coverage.last_s(before.node)
     if until_s >= at_s:
         yield before, until_s
-
-
-def _unlogged_starts(logs: Logs, own: list[Event], opened: list[Event]) -> Iterator[Gap]:
-    starts = [one for one in own if one.name == STARTED]
-    boots = {0, *(one.number("boot") for one in starts)}
-    for link in opened:
-        start = bisect_left(starts, link.at_s, key=AT)
-        if start and link.number("boot") not in boots:
-            yield from _gap_across(logs, own, starts[start - 1], link.at_s - _ANSWER_S)
 
 
 def _unlogged_terms(own: list[Event]) -> Iterator[Gap]:

@@ -13,11 +13,12 @@ from coord.observe.explain.facts import How
 from coord.observe.explain.incident import Incident
 from coord.observe.explain.keys import key_of
 from coord.observe.explain.logs import Finding
-from coord.observe.explain.rules.actions import AUDITED, KEYS_DELETED, REPORTED
+from coord.observe.explain.rules.actions import AUDITED, KEYS_DELETED, REPORTED, REVERTED
 from coord.observe.explain.rules.holders import CLOSED, EXPIRIES, KINDS, LOCK_DELETED, LOSSES, REVOKED, locks_of
 from coord.observe.lock_names import is_named
 
-ABOUT_NAMES: Final = (*LOSSES, KEYS_DELETED)
+ABOUT_RANGES: Final = (KEYS_DELETED, REVERTED)
+ABOUT_NAMES: Final = (*LOSSES, *ABOUT_RANGES)
 """The events that name locks, services or keys. If the user asks about one name with `--lock`, `--service` or `--key`,
 such events are kept only if they match it. The exception is a client's report of a lost session, which is not
 filtered."""
@@ -132,7 +133,7 @@ class Question:
         """Return whether suppressed log lines of this `kind` could have been relevant to the question."""
         if self.in_history is not None and not self.in_history.searched_after:
             return kind in (*EXPIRIES, CLOSED) and bool(self.in_history.leases)
-        return kind in (*LOSSES, CLOSED) or (kind == KEYS_DELETED and self.about == "key")
+        return kind in (*LOSSES, CLOSED) or (kind in ABOUT_RANGES and self.about == "key")
 
     def matches(self, event: Event) -> bool:
         """Return whether a log line is relevant to the question.
@@ -149,10 +150,10 @@ class Question:
             is_in_txn = event.name == LOCK_DELETED and event.text("operation") == "txn"
             if is_in_txn and self.about != "key" and event.number("revision") in history.revisions:
                 return True
-            is_range = event.name == KEYS_DELETED or (event.name == AUDITED and "lock" not in event.line)
+            is_range = event.name in ABOUT_RANGES or (event.name == AUDITED and "lock" not in event.line)
             if is_range and event.number("revision") > history.searched_after:
                 return event.number("revision") in history.revisions
-        if event.name == KEYS_DELETED:
+        if event.name in ABOUT_RANGES:
             start = key_of(event.text("prefix"))
             end = key_of(event.text("end")) if event.text("end") else None
             return self._overlaps(start, start) and self._overlaps(key_of(event.text("start")), end)

@@ -1,78 +1,46 @@
-"""Drops the lines of clients' actions that a member logs late, when it applies writes of an earlier process.
+"""Drops the lines about writes that a member logs late, when it applies the entries of an earlier process.
 
 A member that has crashed may not know that it had already applied its last entries, and one whose disk was rolled back
-applies writes of any age again. It logs their actions without the names and addresses of the clients, which it no
-longer knows. Such a line would give a wrong time, so it is dropped even if the first line is missing.
+applies writes of any age again. Such a line would give a wrong time, so it is dropped even if the first one is missing.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
-from math import inf
 from typing import Final
 
-from coord.observe.explain.coverage import Coverage
-from coord.observe.explain.event import STARTED, Event
-from coord.observe.explain.rules.actions import AUDITED, is_action
-from coord.observe.explain.rules.outages import LEADER_KNOWN
+from coord.observe.explain.event import Event
+from coord.observe.explain.rules.actions import AUDITED, KEYS_DELETED, REVERTED
 
-_PAST_LOST: Final = "node.past.lost"
-_PAST_REGAINED: Final = "node.past.regained"
-_LOST_IN_REPLAY: Final = frozenset({"client", "peer", "ids_differ", "ts", "seq", "term", "role"})
-_CATCH_UP_S: Final = 1.0
-"""A restarted member is assumed to apply the entries that it lacks within this time after it has found a leader."""
+_OF_WRITES: Final = frozenset({
+    AUDITED, KEYS_DELETED, REVERTED, "client.lease.revoked", "client.lock.deleted", "client.history.compacted",
+    "client.access.changed", "client.quota.changed", "client.quota.exceeded", "client.limit.refused",
+})  # fmt: skip
+_OF_LEADERS: Final = ("lease_expire", "import")
 
 
-def without_replays(events: list[Event], coverage: Coverage) -> list[Event]:
-    """Return the events without those actions that repeat an earlier line, or that a member logs as it catches up."""
-    catching_up = {
-        *_after_restarts(events, coverage),
-        # The lines at both ends of a rolled-back member's return count, because either may be missing.
-        *_between(events, _PAST_LOST, _PAST_REGAINED),
-        *_between(reversed(events), _PAST_REGAINED, _PAST_LOST),
-    }
-    seen = set()
+def without_replays(events: list[Event]) -> tuple[list[Event], list[Event]]:
+    """Return the events without the late lines about writes, and those late lines whose first line is missing."""
+    runs: dict[tuple[object, ...], str] = {}
     kept = []
+    undated = []
     for event in events:
-        # The line of a write always has the field `user`, even if it is empty.
-        if (event.name == AUDITED or is_action(event.name)) and "user" in event.line:
-            fields = str([field for field in event.line.items() if field[0] not in _LOST_IN_REPLAY])
-            if (fields in seen or event in catching_up) and not event.text("peer"):
-                continue
-            seen.add(fields)
-        kept.append(event)
-    return kept
-
-
-def _after_restarts(events: Iterable[Event], coverage: Coverage) -> Iterator[Event]:
-    """Yield the events that a process logs just after it has found its first leader, unless it is a member's first.
-
-    A gap can hide a restart, so the first leader after a gap counts too.
-    """
-    current_s: dict[str, float] = {}  # When each node last had nothing to catch up with.
-    until_s: dict[str, float] = {}
-    for event in events:
-        node = event.node
-        at_s = event.logged_s
-        if event.name == STARTED:
-            current_s[node] = at_s if event.number("boot") == 1 else -inf
-        elif event.name == "raft.leader.lost":
-            current_s[node] = at_s
-        elif event.name in LEADER_KNOWN:
-            if coverage.ran_until(node, current_s.get(node, -inf)) < at_s:
-                until_s[node] = at_s + _CATCH_UP_S
-            current_s[node] = at_s
-        elif at_s < until_s.get(node, -inf):
-            yield event
-
-
-def _between(events: Iterable[Event], first: str, last: str) -> Iterator[Event]:
-    """Yield each node's events from one named `first` up to one named `last`, or up to the start of a process."""
-    nodes = set()
-    for event in events:
-        if event.name == first:
-            nodes.add(event.node)
-        elif event.name in (last, STARTED):
-            nodes.discard(event.node)
-        elif event.node in nodes:
-            yield event
+        write: tuple[object, ...]
+        if event.number("entry_index"):
+            write = event.cluster, *map(event.number, ("entry_term", "entry_index", "entry_position"))
+            is_late = event.line.get("is_replayed") is True
+            # One write can have several lines, so only those of another process are repeats.
+            is_repeat = runs.get(write, event.text("run")) != event.text("run")
+        elif event.name in _OF_WRITES and "user" in event.line:
+            # Without the entry, only the client's address shows that this process has received the write itself.
+            write = event.cluster, event.name, event.number("revision"), event.text("lease"), *event.texts("keys")
+            is_late = not event.text("peer") and event.text("operation") not in _OF_LEADERS
+            is_repeat = not event.text("peer") and write in runs
+        else:
+            kept.append(event)
+            continue
+        if not (is_late or is_repeat):
+            runs[write] = event.text("run")
+            kept.append(event)
+        elif write not in runs:
+            undated.append(event)
+    return kept, undated

@@ -15,7 +15,7 @@ from coord.observe.explain.counted_lines import counted_lines
 from coord.observe.explain.event import Event
 from coord.observe.explain.incident import Incident
 from coord.observe.explain.logs import Logs
-from coord.observe.explain.questions import ABOUT_NAMES, LATER_CHANGE, Question
+from coord.observe.explain.questions import ABOUT_NAMES, ABOUT_RANGES, LATER_CHANGE, Question
 from coord.observe.explain.rules import actions, holders, losses, quotas, user_limits
 from coord.observe.explain.wording import incident_of
 from coord.observe.lock_names import title_of
@@ -62,7 +62,7 @@ class Viewer:
         if event.name not in ABOUT_NAMES:
             is_wanted = self.question is None or event.name == holders.CLOSED
             return event if self._is_own(event.text("user")) and is_wanted else None
-        view = self._view_of_range(event) if event.name == actions.KEYS_DELETED else self._view_of_loss(event)
+        view = self._view_of_range(event) if event.name in ABOUT_RANGES else self._view_of_loss(event)
         is_asked = self.question is None or event.name == actions.REPORTED or (view and self.question.matches(view))
         if is_asked:
             return view
@@ -146,7 +146,7 @@ def own_incidents(
         findings += [finding for rule in _RULES for finding in rule(narrowed)]
         if question is not None and question.about == "key":
             told = {event for finding in findings for event in finding.events}
-            deletes = [one for one in narrowed.named(actions.KEYS_DELETED) if one not in told]
+            deletes = [one for one in narrowed.named(*ABOUT_RANGES) if one not in told]
             findings += actions.changes_of(narrowed, deletes)
         for finding in findings:
             if question is None or question.is_answered_by(finding):

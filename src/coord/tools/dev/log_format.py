@@ -12,7 +12,9 @@ COLORS: Final = ("36", "33", "35", "32", "34", "96", "93")
 """The ANSI (SGR) color codes for the nodes, one per node."""
 _DIM: Final = "2"
 _LEVEL_COLORS: Final = {"warn": "33", "error": "31;1"}
-_OMITTED: Final = frozenset({"ts", "level", "event", "node", "cluster", "seq", "role", "term", "began", "debug_lines"})
+_OMITTED: Final = frozenset(
+    {"ts", "level", "event", "node", "cluster", "run", "seq", "role", "term", "began", "debug_lines"}
+)
 DELAYS: Final = frozenset(
     {
         "client.request.slow",
