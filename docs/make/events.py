@@ -32,7 +32,18 @@ Every line has these fields:
 | `node` | name of the member (`--name`) |
 | `cluster` | id of the cluster; 0 until the node knows it |
 | `term`, `role` | Raft term and role of the member at that moment |
-| `seq` | sequence number of the line in this process, which orders lines with equal times |
+| `run` | id of the process, which no other process has |
+| `seq` | sequence number of the line in this run, which orders lines with equal times |
+
+A line about a client's write, and one about the keys that an expiry or an import changed, also has these:
+
+| field | meaning |
+| --- | --- |
+| `entry_term`, `entry_index` | Raft term and index of the log entry that has the write |
+| `entry_position` | position of the write in that entry, from 0 |
+| `is_replayed` | true if an earlier process may have logged the write, which may be much older than `ts` |
+
+Besides:
 
 - Ids are hexadecimal. Fields that end in `ms` are milliseconds. A field that does not apply is left out.
 - `seq` also counts the lines from `info` upwards that `--log-level` hides. The node keeps those in memory.

@@ -21,9 +21,10 @@ The files:
 - `hosts.py`: adds the lines that `server/` writes in a real process, and saves them on the simulated disk.
 - `ground_truth.py`: turns the actions into facts, each with its members and its time.
 - `damage.py`: damages logs: raises the log level, cuts the beginning, the middle or the end, drops nodes, and
-  duplicates lines.
+  duplicates lines. It also cuts excerpts without a start, and takes out what release 1.0 does not log (`NEW_FACTS`).
 - `judge.py`: reads each run whole, as its members have kept it, with each damage, with clocks that differ by minutes,
-  and mixed with another cluster of the same names.
+  and mixed with another cluster of the same names. It also reads an excerpt, the logs as 1.0 would have written them,
+  whole and damaged, and logs and saved events in which members were upgraded at different starts.
 - `claims.py`: says whether an incident is invented.
 - `losses.py`: does so for losses and for actions of clients, and says which of them the logs must reveal.
 - `effects.py`: says whether a fault had an effect.
@@ -88,9 +89,8 @@ What passes
 The judge fails if an incident is invented, if a question lacks its true answer, or if the whole logs name less than 95
 % of the faults. New seeds may reveal more inventions.
 
-Three inventions are known. With several damages at once, a clock can get a false offset. A stop reads as a death if
-only its own lines are lost, and no other member saw it. A member on a rolled-back disk logs a lost lock again, so that
-loss gets a late time if the first line about it is missing.
+Two inventions are known. With several damages at once, a clock can get a false offset. A stop reads as a death if only
+its own lines are lost, and no other member saw it: no number shows that the last lines of a run are missing.
 
 Most misses are a leader's rollback that no member notices, and cuts of two seconds that leave hardly a line.
 

@@ -25,7 +25,8 @@ UNHEARD = "election-timeout"
 class Story:
     """Lines at chosen times. All members start at 0 s, and n1 leads."""
 
-    def __init__(self, size: int = 2) -> None:
+    def __init__(self, size: int = 2, *, names_runs: bool = True) -> None:
+        self.names_runs = names_runs
         self.lines: list[Line] = []
         self.seq: dict[str, int] = {}
         self.runs: dict[str, str] = {}
@@ -44,7 +45,7 @@ class Story:
 
     def start(self, at_s: float, node: str, **identity: Any) -> None:
         self.seq[node] = 0
-        self.runs[node] = f"r{len(self.lines)}"
+        self.runs[node] = f"r{len(self.lines)}" if self.names_runs else ""
         early: dict[str, Any] = {"cluster": "0", "role": "", "term": 0}
         self.say(at_s, node, "node.process.started", **early)
         self.say(at_s, node, "node.identity.loaded", **early | {"member": IDS[node], "incarnation": node} | identity)
@@ -332,43 +333,37 @@ def test_a_new_member_is_aligned_before_its_name_is_known() -> None:
     assert "The clock of n2 is 3 min ahead." in story.text
 
 
-@pytest.mark.parametrize("sign", ["boot", "term", "link", "start"])
-def test_a_gap_is_found_although_the_numbers_fit(sign: str) -> None:
-    story = Story()
+@pytest.mark.parametrize("names_runs", [False, True])
+@pytest.mark.parametrize("sign", ["boot", "term", "link"])
+def test_a_gap_is_found_although_the_numbers_fit_but_not_within_a_run(sign: str, names_runs: bool) -> None:
+    story = Story(names_runs=names_runs)
     story.say(5, "n1", "raft.term.advanced", to_term=2)
     if sign == "link":
         story.link(10, "n1", "n2")
-    if sign == "start":
-        story.link(10, "n2", "n1")
-        story.link(10, "n1", "n2", boot=7)
     story.say(20, "n2", "raft.leader.found", leader="a", term=1 + (sign == "term"))
     story.start(30, "n2", boot=2 + (sign == "boot"))
-    assert "The log of n2 may be missing lines" in story.text
+    assert ("The log of n2 may be missing lines" in story.text) == (sign == "boot" or not names_runs)
+    assert ("Some log lines of n1 and n2 do not name their process" in story.text) != names_runs
 
 
-@pytest.mark.parametrize(
-    ("sign", "last_line_s", "is_gap"),
-    [
-        ("link", 20, True),
-        ("link", 10, True),
-        ("link", 9.98, False),
-        ("link", 9, False),
-        ("start", 20, True),
-        ("start", 9.98, True),
-        ("start", 9, False),
-    ],
-)
-def test_a_gap_is_found_although_no_rule_reads_the_lines_after_it(sign: str, last_line_s: float, is_gap: bool) -> None:
+def test_the_missing_end_of_a_run_is_a_gap_from_its_last_line() -> None:
     story = Story()
-    if sign == "start":
-        story.say(8, "n2", "peer.link.accepted", "n1", boot=1)
-    story.say(10, "n1", "peer.link.opened", "n2", boot=7 if sign == "start" else 1)
+    story.say(7, "n2", "client.connection.opened")
+    story.say(10, "n1", "peer.link.opened", "n2", boot=1)
+    story.start(30, "n2", boot=2)
+    assert f"n2 may be missing lines between {show_second(1007)} and {show_second(1030)}" in story.text
+
+
+@pytest.mark.parametrize(("last_line_s", "is_gap"), [(20, True), (10, True), (9.98, False), (9, False)])
+def test_a_gap_is_found_although_no_rule_reads_the_lines_after_it(last_line_s: float, is_gap: bool) -> None:
+    story = Story(names_runs=False)
+    story.say(10, "n1", "peer.link.opened", "n2", boot=1)
     story.say(last_line_s, "n2", "client.connection.opened")
     assert ("The log of n2 may be missing lines" in story.text) == is_gap
 
 
 def test_a_gap_ends_at_the_next_event() -> None:
-    story = Story()
+    story = Story(names_runs=False)
     story.say(10, "n1", "peer.link.opened", "n2", boot=1)
     story.say(20, "n2", "raft.leader.found", leader="a")
     story.say(40, "n2", "client.connection.opened")
@@ -401,7 +396,7 @@ def test_lines_that_may_be_of_several_clusters_show_no_gap() -> None:
     [("n1", [19.5], False), ("n1", [20.5], True), ("n3", [17], True), ("n1", [10, 17], True), ("n3", [11], False)],
 )
 def test_a_late_answer_to_a_hello_is_no_gap(dialer: str, opened_s: list[float], is_gap: bool) -> None:
-    story = Story(size=3)
+    story = Story(size=3, names_runs=False)
     story.say(10, "n2", "peer.link.accepted", dialer, boot=1)
     for at_s in opened_s:
         story.say(at_s, "n1", "peer.link.opened", "n2", boot=1)
@@ -410,7 +405,7 @@ def test_a_late_answer_to_a_hello_is_no_gap(dialer: str, opened_s: list[float], 
 
 
 def test_another_event_of_the_dialer_does_not_hide_a_gap() -> None:
-    story = Story(size=3)
+    story = Story(size=3, names_runs=False)
     story.say(10, "n2", "peer.link.opened", "n1", boot=1)
     story.say(10, "n1", "peer.link.accepted", "n2", boot=1)
     story.say(11, "n1", "peer.link.opened", "n2", boot=1)
@@ -893,7 +888,7 @@ def test_the_end_of_a_copy_is_no_death_of_an_idle_member() -> None:
 
 
 def test_a_gap_after_a_start_does_not_make_a_later_death_a_failed_start() -> None:
-    story = Story(1)
+    story = Story(1, names_runs=False)
     served_seq = story.seq["n1"]
     story.start(10, "n1", boot=2)
     del story.lines[-2:]

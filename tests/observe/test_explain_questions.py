@@ -81,6 +81,7 @@ def test_a_report_is_quoted_beside_the_expiry_of_its_own_users_lease():
 
 def test_a_report_overrides_nothing_that_a_node_has_seen():
     revoke = "client.lease.revoked", {"lease": "ff", "user": "root", "locks": ["a"], "awaited": [], "holder": "app"}
+    revoke = changed(revoke, **ENTRY)
     assert explained(revoke, REPORT)[0] == ["app lost the lock a: a client (user root) revoked the lease ff."]
     (summary,), _ = explained(changed(DENIED, leases=["ff"]), EXPIRY, REPORT)
     assert "The renewals were refused (no)." in summary
@@ -216,63 +217,55 @@ def test_two_breaks_by_one_client_are_one_entry_that_names_both():
     assert re.findall(r"broke the lock (\w)", summary) == ["a", "b"]
 
 
-@pytest.mark.parametrize("known", [{}, {"ids_differ": True}])
-def test_an_action_that_a_member_logs_again_after_a_crash_is_told_once(known):
-    replayed = "client.lease.revoked", {"user": "", "lease": "ff", "locks": ["a"], "awaited": []}
-    first = changed(replayed, client="tool", peer="10.0.0.2", **known)
-    summaries, _ = explained(first, replayed, changed(replayed, lease="ee"))
-    assert [one.partition(": ")[2] for one in summaries] == [
-        "tool at 10.0.0.2 revoked the lease ff.",
-        "a client revoked the lease ee.",
-    ]
+REVOKE = "client.lease.revoked", {"user": "", "lease": "ff", "locks": ["a"], "awaited": []}
+ENTRY = {"run": "r1", "entry_term": 2, "entry_index": 9, "entry_position": 0}
+UNDATED = "Some writes that n1 logged are left out, because their time is unknown."
+
+
+@pytest.mark.parametrize(("first", "again"), [({}, {}), (ENTRY, ENTRY | {"run": "r2", "is_replayed": True})])
+def test_an_action_that_a_member_logs_again_is_told_once_and_never_with_that_time(first, again):
+    summaries, explainer = explained(changed(REVOKE, client="tool", peer="h", **first), changed(REVOKE, **again))
+    assert [one.partition(": ")[2] for one in summaries] == ["tool at h revoked the lease ff."]
+    assert UNDATED not in explainer.unseen
+    summaries, explainer = explained(changed(REVOKE, **again))
+    assert not summaries
+    assert UNDATED in explainer.unseen
 
 
 @pytest.mark.parametrize(
-    ("order", "known", "is_told"),
+    ("first", "other", "count"),
     [
-        ("node.past.lost revoke", {}, False),
-        ("revoke node.past.regained", {}, False),
-        ("node.past.lost revoke node.past.regained", {"peer": "10.0.0.2"}, True),
-        ("node.past.lost node.past.regained revoke", {}, True),
-        ("revoke node.past.lost node.past.regained", {}, True),
-        ("revoke node.identity.loaded node.past.regained", {}, True),
+        (ENTRY, {}, 2),
+        (ENTRY, {"run": "r2"}, 1),
+        (ENTRY, {"run": "r2", "entry_term": 3}, 2),
+        (ENTRY, {"run": "r2", "entry_index": 10}, 2),
+        (ENTRY, {"run": "r2", "entry_position": 1}, 2),
+        (ENTRY, {"run": "r2", "peer": "h"}, 2),
+        ({}, {}, 1),
+        ({}, {"revision": 6}, 2),
     ],
 )
-def test_an_action_that_a_rolled_back_member_may_log_again_is_not_given_that_time(order, known, is_told):
-    revoked = "client.lease.revoked", {"user": "", "lease": "ff", "locks": ["a"], "awaited": [], **known}
-    summaries, _ = explained(*(revoked if name == "revoke" else (name, {}) for name in order.split()))
-    assert any("revoked the lease ff" in one for one in summaries) == is_told
-
-
-FIRST, RESTART = (("node.identity.loaded", {"boot": boot}) for boot in (1, 2))
-FOUND = "raft.leader.found", {}
+def test_only_a_line_of_another_run_about_the_same_write_is_a_repeat(first, other, count):
+    line = "client.keys.deleted", {"user": "", "operation": "import", "keys": 2, "revision": 5, **first}
+    _, explainer = explained(line, changed(line, **other))
+    assert sum(len(one.facts.losses) for one in explainer.changes) == count
 
 
 @pytest.mark.parametrize(
-    ("before", "leader", "later_s", "known", "is_told"),
-    [
-        ([RESTART], "raft.leader.found", 0.9, {}, False),
-        ([RESTART], "raft.election.won", 0.9, {}, False),
-        ([FIRST, FOUND, RESTART], "raft.leader.found", 0.9, {}, False),
-        ([], "raft.leader.found", 0.9, {}, False),
-        ([changed(FOUND, seq=70)], "raft.leader.found", 0.9, {}, False),
-        ([FIRST, FOUND, ("a line that is lost", {"ts": ""})], "raft.leader.found", 0.9, {}, False),
-        ([RESTART], "raft.leader.found", 1.1, {}, True),
-        ([RESTART], "raft.leader.found", 0.9, {"peer": "10.0.0.2"}, True),
-        ([RESTART, FOUND], "raft.leader.found", 0.9, {}, True),
-        ([("raft.leader.lost", {})], "raft.leader.found", 0.9, {}, True),
-        ([FIRST], "raft.leader.found", 0.9, {}, True),
-    ],
+    ("keys", "prefix", "said"),
+    [(1, "cfg/a", "the key cfg/a"), (2, "cfg/", "2 keys with the prefix cfg/"), (2, "", "2 keys")],
 )
-def test_an_action_of_an_earlier_process_is_not_given_the_time_of_the_restart(before, leader, later_s, known, is_told):
-    fields = {"user": "", "lease": "ff", "locks": ["a"], "awaited": [], "ts": show_time(1e9 + 5 + later_s), **known}
-    summaries, _ = explained(*before, (leader, {"ts": show_time(1e9 + 5)}), ("client.lease.revoked", fields))
-    assert any("revoked the lease ff" in one for one in summaries) == is_told
+def test_a_revert_is_a_change_and_answers_a_question_about_its_keys(keys, prefix, said):
+    line = "client.keys.reverted", {"client": "tool", "peer": "h", "keys": keys, "prefix": prefix, "revision": 5}
+    expected = [f"tool at h reverted {said} (revision 5)."]
+    assert [one.summary for one in explained(line)[1].changes] == expected
+    assert explained(line, question=Question("key", "cfg/a"))[0] == expected
+    assert explained(line, question=Question("key", "other"))[0] == ([] if prefix else expected)
 
 
 def test_a_warning_about_clients_is_not_taken_for_a_replayed_action():
     failed = "client.request.failed", {"level": "error", "error": "broken"}
-    _, explainer = explained(RESTART, FOUND, failed, failed)
+    _, explainer = explained(failed, failed)
     assert any("client.request.failed 2 times" in one.summary for one in explainer.incidents())
 
 
@@ -353,7 +346,7 @@ def test_key_still_names_the_key_of_a_certificate(tmp_path, monkeypatch):
 
 
 def test_an_action_is_told_without_its_empty_and_false_fields():
-    fields = {"user": "root", "operation": "role_add", "of_role": "r", "keys": "", "is_loss": False}
+    fields = {"user": "root", "operation": "role_add", "of_role": "r", "keys": "", "is_loss": False, **ENTRY}
     _, explainer = explained(("client.access.changed", fields))
     (change,) = explainer.changes
     assert change.summary == "The user root changed the access (operation: role_add, of_role: r)."

@@ -49,9 +49,18 @@ def test_a_line_has_node_cluster_term_and_time() -> None:
         "cluster": "ffffffffffffffff",
         "term": 7,
         "role": "leader",
+        "run": json.loads(output.lines[1])["run"],
         "seq": 1,
     }
     assert json.loads(output.lines[1])["seq"] == 2
+
+
+def test_two_processes_have_different_runs_although_all_else_is_equal() -> None:
+    runs = set()
+    for log, output, _ in (make(), make()):
+        log("wal.segment.rolled", segment=3, index=1200)
+        runs.add(json.loads(output.lines[0])["run"])
+    assert [len(one) for one in runs] == [12, 12]
 
 
 @pytest.mark.parametrize(("level", "counts"), [(Level.DEBUG, [None, 2, None, 1]), (Level.INFO, [None] * 4)])

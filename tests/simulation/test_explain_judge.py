@@ -19,7 +19,7 @@ from coord.observe.explain.rules.lease_causes import Reason
 from simulators.explain import sim
 from simulators.explain.claims import facts_named, untruths
 from simulators.explain.counts import contradictions
-from simulators.explain.damage import DAMAGES
+from simulators.explain.damage import DAMAGES, NEW_FACTS, without_new_facts
 from simulators.explain.effects import faults_with_effect
 from simulators.explain.ground_truth import Truth
 from simulators.explain.judge import judge
@@ -362,6 +362,13 @@ def test_a_clone_does_not_take_the_id_of_its_member() -> None:
 @pytest.fixture(scope="module")
 def run() -> Run:
     return play(1)
+
+
+def test_logs_of_the_earlier_release_lack_the_new_facts_and_have_no_gap_for_them() -> None:
+    events = [("a", {}), (NEW_FACTS[-1], {}), ("b", {"entry_index": 3}), ("c", {"began_seq": 3})]
+    lines = [{"event": name, "run": "r", "seq": seq, **fields} for seq, (name, fields) in enumerate(events, 1)]
+    expected = [{"event": "a", "seq": 1}, {"event": "b", "seq": 2}, {"event": "c", "seq": 3, "began_seq": 2}]
+    assert without_new_facts(lines) == expected
 
 
 @pytest.mark.slow

@@ -24,7 +24,9 @@ FORGED = 'é\'s {"ts":"2026-01-01T00:00:00Z","event":"x","node":"n9"} \\ seq=9'
 
 def written(**options: bool) -> list[str]:
     output = MemoryOutput()
-    log = Log(output, now_ns=lambda: 1_800_000_000 * 10**9, **options)
+    log = Log(output, **options)
+    # This run looks like a number, and must be read as text.
+    log.begin(lambda: 1_800_000_000 * 10**9, lambda: 0.0, bytes.fromhex("012345678e12"))
     log.context = lambda: LogContext("n 1", 0xABC, 3, "follower")
     log("peer.process.gone", member=0x123, name="n2", error=FORGED)
     log("raft.election.started", pre=True, reason="[x]", last_index=1, last_term=2, voters=[1, 0x2E5])

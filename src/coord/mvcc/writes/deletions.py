@@ -62,9 +62,14 @@ def deletion_of(writer: Writer, op: int, revoked: Victim | None) -> Steps[Deleti
             yield
     if not count:
         return None
-    prefix = bytes(low for low, _ in takewhile(lambda pair: pair[0] == pair[1], zip(*ends, strict=False)))
     losers = [victim for victim in victims.values() if victim.owned]
-    return Deletion(op, writer.revision + 1, count, prefix, list(writer.ranges), revoked, losers)
+    return Deletion(op, writer.revision + 1, count, common_prefix(*ends), list(writer.ranges), revoked, losers)
+
+
+def common_prefix(first: bytes, last: bytes) -> bytes:
+    """Return the start that two keys share, and so all keys between them, as far as a log line shows it."""
+    pairs = zip(first[:_PREFIX_BYTES_MAX], last, strict=False)
+    return bytes(low for low, _ in takewhile(lambda pair: pair[0] == pair[1], pairs))
 
 
 def _add_owned(

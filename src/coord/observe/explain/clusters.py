@@ -54,20 +54,24 @@ def split_clusters(runs: list[Run], events: list[Event]) -> dict[str, Cluster]:
     members = {run.node for run in runs if run.cluster}
     founders = {run for one, run in run_of.items() if founds(one) and run in directories and run.node in members}
 
-    def cluster_of(run: Run) -> str:
+    ids = {}
+    for run in runs:
         found = used[run.node, directories.get(run, "")]
-        return run.cluster or (min(found) if len(found) == 1 else "" if run in founders else only)
-
+        ids[run] = run.cluster or (min(found) if len(found) == 1 else "" if run in founders else only)
+    # A process that one log has between two processes of a cluster ran in the place of that cluster's member.
+    for before, run, after in zip(runs, runs[1:], runs[2:], strict=False):
+        if not ids[run] and before.node == after.node and ids[before] == ids[after]:
+            ids[run] = ids[before] if run.stretches[0].first_place == before.stretches[-1].last_place + 1 else ""
     clusters: dict[str, Cluster] = defaultdict(Cluster)
     # The lines of a second process beside a running member would look like a restart, so only its errors are kept.
     second = {run for one, run in run_of.items() if ends_second_process(one) and run.is_one_process}
     for run in runs:
         if run not in second:
-            clusters[cluster_of(run)].runs.append(run)
+            clusters[ids[run]].runs.append(run)
     for event in events:
         own = run_of.get(event)
         if own not in second or level_of(event.name, event.line):
-            clusters[event.cluster or (cluster_of(own) if own else only)].events.append(event)
+            clusters[event.cluster or (ids[own] if own else only)].events.append(event)
     _find_restores(clusters)
     return dict(clusters)
 
@@ -83,7 +87,8 @@ def ends_second_process(event: Event) -> bool:
 def _runs_of(runs: list[Run], events: list[Event]) -> Iterator[tuple[Event, Run]]:
     """Yield each numbered event with the run that has its line."""
     found: dict[tuple[str, str, str], list[tuple[Stretch, Run]]] = defaultdict(list)
-    for one, run in sorted(((one, run) for run in runs for one in run.stretches), key=_first):
+    stretches = [(one, run) for run in runs for one in run.stretches]
+    for one, run in sorted(stretches, key=_first):
         found[run.node, one.run, one.cluster].append((one, run))
     for event in events:
         own = found[event.node, read_run(event.line.get("run")), event.cluster]

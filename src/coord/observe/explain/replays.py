@@ -33,12 +33,12 @@ def without_replays(events: list[Event]) -> tuple[list[Event], list[Event]]:
         elif event.name in _OF_WRITES and "user" in event.line:
             # Without the entry, only the client's address shows that this process has received the write itself.
             write = event.cluster, event.name, event.number("revision"), event.text("lease"), *event.texts("keys")
-            is_late = not event.text("peer") and event.text("operation") not in _OF_LEADERS
-            is_repeat = not event.text("peer") and write in runs
+            is_late = event.text("operation") not in _OF_LEADERS
+            is_repeat = write in runs
         else:
             kept.append(event)
             continue
-        if not (is_late or is_repeat):
+        if event.text("peer") or not (is_late or is_repeat):
             runs[write] = event.text("run")
             kept.append(event)
         elif write not in runs:

@@ -196,6 +196,15 @@ def test_one_key_goes_back_with_its_lease_while_that_lives(client: coord.Blockin
     assert (client.get("one").value, client.get("one more").value) == (b"1", b"2")
 
 
+@pytest.mark.parametrize("keys", ["undone/", "undone/a --one-key"])
+def test_explain_calls_a_revert_a_revert(client: coord.BlockingClient, keys: str) -> None:
+    target = client.put("undone/a", b"1")
+    revision = client.put("undone/a", b"2") + 1
+    say(client, f"revert --to {target} {keys} --yes")
+    for line, words in (("explain", "reverted the key undone/a"), ("explain --key undone/a", "undone/a in a revert")):
+        assert f"{words} (revision {revision})" in " ".join(say(client, line)[1].split())
+
+
 def test_not_even_one_key_of_a_lock_goes_back(client: coord.BlockingClient) -> None:
     before = client.put("before", b"")
     with client.session() as session:

@@ -2,7 +2,8 @@
 
 It first tries the `revert` request, which fails if any key below the prefix has changed, so a single busy lock there
 makes it fail every time. After a failure, a read checks that the plan is still valid. The fallback is a transaction
-that compares only the keys that the plan changes. A revert of a single key uses that transaction from the start.
+that compares only the keys that the plan changes. Nodes cannot tell it from other transactions, and so do not log it as
+a revert.
 """
 
 from __future__ import annotations
@@ -34,7 +35,7 @@ def write_plan(client: BlockingClient, plan: Plan) -> int:
     """Apply the plan and return the new revision. Raises `CommandError` if other writes have invalidated the plan."""
     by_keys = [partial(_guarding_keys, guard) for guard in (_same_revision, _same_value)]
     attempts: list[Callable[[BlockingClient, Plan], int | None]]
-    attempts = [*by_keys] if plan.is_one_key else [_guarding_prefix, _guarding_prefix, *by_keys]
+    attempts = [_of_one_key, *by_keys] if plan.is_one_key else [_guarding_prefix, _guarding_prefix, *by_keys]
     for attempt in attempts * _ROUNDS:
         if revision := attempt(client, plan):
             return revision
@@ -66,6 +67,19 @@ def _guarding_prefix(client: BlockingClient, plan: Plan) -> int | None:
         if error.kind is errors.Kind.WRITTEN_MEANWHILE:
             return None
         raise
+
+
+def _of_one_key(client: BlockingClient, plan: Plan) -> int | None:
+    change = plan.changes[plan.prefix]
+    now = client.range_response(change.key)
+    if (change.after and change.after.lease) or next(iter(now.kvs), None) != change.before:
+        return None
+    values = {change.key: change.after.value if change.after else None}
+    try:
+        return client.revert(change.key, values, unchanged_since=now.header.revision)
+    except (errors.Compacted, errors.FailedPrecondition, errors.PermissionDenied):
+        # The request takes the key for a prefix, so it may be refused because of other keys.
+        return None
 
 
 def _guarding_keys(guard: _Guard, client: BlockingClient, plan: Plan) -> int | None:
