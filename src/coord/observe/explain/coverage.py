@@ -103,8 +103,8 @@ class Numbering:
                     last.silence = last.last_s, one.first_s
                 last.silence = max(last.silence, one.silence)
                 last.last_s = max(last.last_s, one.last_s)
-                if one.last_seq > last.last_seq:
-                    last.last_seq, last.last_place = one.last_seq, one.last_place
+                last.last_seq = max(last.last_seq, one.last_seq)
+                last.last_place = max(last.last_place, one.last_place)
                 last.has_info |= one.has_info
             else:
                 latest[key] = evolve(one)
@@ -126,7 +126,8 @@ class Numbering:
                 runs.append(run := Run(self._node))
             run.stretches.append(one)
             run.cluster = one.cluster
-            latest[one.run] = before[one.last_place] = run
+            # A line that was read twice has two places.
+            latest[one.run] = before[one.first_place] = before[one.last_place] = run
         return runs
 
 
