@@ -89,8 +89,9 @@ What passes
 The judge fails if an incident is invented, if a question lacks its true answer, or if the whole logs name less than 95
 % of the faults. New seeds may reveal more inventions.
 
-Two inventions are known. With several damages at once, a clock can get a false offset. A stop reads as a death if only
-its own lines are lost, and no other member saw it: no number shows that the last lines of a run are missing.
+Three inventions are known. With several damages at once, a clock can get a false offset. A stop reads as a death if
+only its own lines are lost, and no other member saw it: no number shows that the last lines of a run are missing. In
+logs of 1.0, two processes read as one if a cut makes their numbers line up, and no other line reveals the gap.
 
 Most misses are a leader's rollback that no member notices, and cuts of two seconds that leave hardly a line.
 
