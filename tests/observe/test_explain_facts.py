@@ -55,7 +55,7 @@ def of_user(user, *events, sees_all=False):
 def test_the_end_of_a_connection_is_shown_unless_a_renewal_came_later(closed_s, counted_from, is_shown):
     found = answer(closed(20), closed(closed_s), at(100, EXPIRY, counted_from=counted_from))
     assert found.facts.losses[0].closed_at_s == (1e9 + closed_s) * is_shown
-    assert ("A connection to n1 that had used that lease closed at 2001" in found.summary) == is_shown
+    assert ("A connection to n1 that had used that lease had closed by 2001" in found.summary) == is_shown
     assert (found.facts.cause.why, UNKNOWN in found.summary) == ("unknown", True)
 
 
@@ -105,6 +105,19 @@ def test_holders_that_one_outage_has_hit_share_an_entry_even_if_their_ttls_diffe
     found = answer(stall, *expiries, question=None)
     assert (found.facts.cause.why, [one.silent_s for one in found.facts.losses]) == ("outage", [25, 33])
     assert found.summary.count("The cluster was unavailable") == 1
+
+
+def test_an_outage_does_not_rule_out_that_the_holder_has_crashed():
+    stall = at(100, ("loop.wake.delayed", {"level": "warn", "ms": 20_000}))
+    found = answer(stall, other(104, "4", ttl_s=4, silent_ms=25_000), question=None)
+    assert (found.facts.cause.why, "check that each holder still runs" in found.advice) == ("outage", True)
+
+
+def test_the_advice_does_not_blame_the_network_alone_if_a_stall_may_be_the_cause():
+    reason = "no renewal of its lease was acknowledged in time (TTL 5 s); meanwhile, this process was paused"
+    report = ("client.session.lost", EXPIRY[1] | {"cause": "unanswered", "reason": reason, "ago_ms": 0})
+    found = answer(at(100, EXPIRY), at(101, report))
+    assert (found.facts.cause.detail, "any stall that the holder reports" in found.advice) == ("unanswered", True)
 
 
 def test_the_facts_survive_the_wire_and_a_later_releases_fields():

@@ -534,7 +534,7 @@ def test_the_history_keeps_the_member_of_a_closed_connection_and_whether_the_lea
     store.delete(b"a/1", by=EXPIRY)
     closed = {"event": "lease.connection.closed", "node": "n3", "leases": ["1"], "at_s": 1000}
     (told,) = store.answer(*logged(closed, expiry("1", locks=["a"], was_renewed=True)), about="lock").incidents
-    assert "A connection to n3 that had used that lease closed at 1970-01-01T00:16:40Z." in told.summary
+    assert "A connection to n3 that had used that lease had closed by 1970-01-01T00:16:40Z." in told.summary
     assert told.as_json()["facts"]["losses"][0]["was_renewed"] is True
 
 
