@@ -12,7 +12,7 @@ from coord.tools.blame.answer import Logged, answer
 from coord.tools.blame.search import Found, Search, Subject
 from coord.tools.blame.sentences import Wording
 from tests.node.inspect.test_holders import lines, play
-from tests.tools.blame.test_ends import EXPIRY, GO, Store
+from tests.tools.blame.test_ends import APP, EXPIRY, GO, TOOL, Store
 from tests.tools.blame.test_search import NOT_FOUND, contend, present
 
 
@@ -33,6 +33,17 @@ def test_a_partition_is_found_by_its_key_and_is_not_called_free_by_its_name():
                 assert "holds the partition a of the group t/g" in (await explain(app, name))[0][0]
             await app.delete("g/partitions/owner/a")
             assert (await explain(app, "g"))[0] == ["Now: nobody holds t/g."]
+
+    play(scene)
+
+
+def test_the_partitions_of_one_worker_are_not_counted_as_several_holders():
+    async def scene(cluster):
+        async with cluster.client("app", namespace="t/") as app:
+            lease = (await app.lease_grant(60)).id
+            for name in "abcde":
+                await app.put(f"g/partitions/owner/{name}", b"", lease=lease)
+            assert (await explain(app, "g"))[0][3:] == ["Now: t/g has 2 more held keys."]
 
     play(scene)
 
@@ -102,6 +113,31 @@ def test_the_work_on_a_queue_is_no_incident_but_a_deleted_item_is():
             await shop.queue("mail").put(b"x")
             await shop.delete("mail/", prefix=True)
             assert [one.kind for one in (await explain(shop, "mail/", "key"))[1].incidents] == ["keys_deleted"]
+
+    play(scene)
+
+
+@pytest.mark.parametrize("by", [APP, TOOL])
+def test_the_delete_of_a_whole_queue_is_an_incident_even_while_an_item_is_claimed(by):
+    store = Store()
+    store.put(b"a/" + b"1" * 16)
+    store.put(b"a/held/item-" + b"0" * 16)
+    store.put(b"a/held/owner-" + b"0" * 16, 1)
+    store.delete(*store.keys, by=by)
+    assert [one.kind for one in store.answer().incidents] == ["keys_deleted"]
+
+
+def test_an_item_that_fails_until_it_is_set_aside_is_no_incident():
+    async def scene(cluster):
+        async with cluster.client("shop", namespace="t/") as shop, cluster.client("w", namespace="t/") as worker:
+            await shop.queue("mail").put(b"x")
+            async with worker.session() as session:
+                for _ in range(3):
+                    with pytest.raises(KeyError):
+                        async with worker.queue("mail").claim(session, attempts=3, retry_delays=[0, 1]):
+                            raise KeyError
+            said, told = await explain(shop, "mail/", "key")
+            assert ("1 set aside" in said[-1], told.incidents) == (True, [])
 
     play(scene)
 
