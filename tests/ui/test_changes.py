@@ -5,6 +5,7 @@ from __future__ import annotations
 from playwright.sync_api import Page, expect
 
 import coord
+from tests.cli.runners import clean_environ, run_here
 from tests.ui.harness import press, show
 
 TTL_S = 600
@@ -44,6 +45,17 @@ def test_a_revert_is_refused_if_the_key_got_a_lease_meanwhile(page: Page, client
         press(page, "Revert")
         expect(page.locator("dialog")).to_contain_text(words)
     assert client.get("gets-lease").value == b"leased"
+
+
+def test_a_revert_is_logged_as_one(page: Page, client: coord.BlockingClient) -> None:
+    client.put("logged", b"old")
+    revision = client.put("logged", b"new") + 1
+    show(page, "#/keys?key=logged")
+    press(page, "Revert to this")
+    press(page, "Revert")
+    expect(page.locator("dialog")).to_have_count(0)
+    _, out, _ = run_here(["explain"], clean_environ(COORD_ENDPOINTS=client.endpoints[0]))
+    assert f"reverted the key logged (revision {revision})" in " ".join(out.decode().split())
 
 
 def test_a_new_key_forgets_the_clash_of_its_previous_name(page: Page, client: coord.BlockingClient) -> None:

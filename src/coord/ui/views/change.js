@@ -6,6 +6,7 @@ import { ownerOf } from "../page/catalog.js";
 import { h } from "../page/dom.js";
 import { printable, sentence } from "../page/format.js";
 import { redraw, refreshAll } from "../page/live.js";
+import { reportRevert } from "../page/methods.js";
 import { notice } from "../page/parts.js";
 import { linkToKey } from "../page/route.js";
 import { checked, session } from "../page/session.js";
@@ -175,12 +176,14 @@ async function apply(mine) {
   const { key, pair, value } = mine;
   mine.problem = await refusalOf(mine);
   if (mine.problem || change !== mine) return false;
-  const { succeeded, results } = await checked(session.client.txn({
+  const { succeeded, results, revision } = await checked(session.client.txn({
     compares: [compare(key, "modRevision", "=", pair?.modRevision ?? 0)],
     success: [value === null ? op.delete(key) : op.put(key, value, { keepLease: Boolean(pair) })],
     failure: [op.range(key)],
   }));
   refreshAll();
+  // The revert has been made, so a failed report must not look like a failed change.
+  if (succeeded && mine.version) await reportRevert(key, revision).catch(console.warn);
   if (succeeded) return true;
   mine.pair = results[0].pairs[0] ?? null;
   const what = mine.pair ? `wrote this key at revision ${mine.pair.modRevision}` : "deleted this key";

@@ -18,6 +18,9 @@ import pytest
 import coord
 from coord import op
 from coord.client.admin.authors import Author
+from coord.client.admin.history import revert_report
+from coord.client.sync import for_commands
+from coord.errors import FailedPrecondition, PermissionDenied
 from tests.cli.runners import clean_environ, node, run_here
 
 pytestmark = pytest.mark.slow
@@ -203,6 +206,62 @@ def test_explain_calls_a_revert_a_revert(client: coord.BlockingClient, keys: str
     say(client, f"revert --to {target} {keys} --yes")
     for line, words in (("explain", "reverted the key undone/a"), ("explain --key undone/a", "undone/a in a revert")):
         assert f"{words} (revision {revision})" in " ".join(say(client, line)[1].split())
+
+
+def test_a_revert_to_a_version_with_a_lease_is_logged(client: coord.BlockingClient) -> None:
+    target = client.put("team/leased", b"1", ttl=600)
+    revision = client.put("team/leased", b"2") + 1
+    assert "Warning" not in say(client, f"revert --namespace team/ --to {target} leased --one-key --yes")[1]
+    assert f"reverted the key team/leased (revision {revision})" in " ".join(say(client, "explain")[1].split())
+
+
+def test_a_revert_on_a_busy_prefix_is_logged(client: coord.BlockingClient, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("coord.cli.commands.history.revert_write._guarding_prefix", lambda *_: None)
+    target = client.put("crowded/a", b"1")
+    client.put("crowded/a", b"2")
+    revision = client.put("crowded/b", b"2") + 1
+    say(client, f"revert --to {target} crowded/ --yes")
+    words = f"reverted 2 keys with the prefix crowded/ (revision {revision})"
+    assert words in " ".join(say(client, "explain")[1].split())
+
+
+def test_a_revert_whose_report_fails_succeeds_with_a_warning(
+    client: coord.BlockingClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    target = client.put("unreported", b"1")
+    client.put("unreported", b"2")
+    wrong = revert_report([b"unreported", b"unwritten"], target)
+    monkeypatch.setattr("coord.cli.commands.history.revert_write.revert_report", lambda *_: wrong)
+    status, text = say(client, f"revert --to {target} unreported --one-key --yes")
+    assert (status, client.get("unreported").value) == (0, b"1")
+    assert "may not call it a revert" in text
+    assert "did not write these keys" in text
+
+
+def test_a_user_of_one_key_reverts_it_without_a_refusal_and_claims_no_other_write(tmp_path: Path) -> None:
+    with node(tmp_path / "n1") as server, coord.connect_sync(server.endpoint) as admin:
+        target = admin.put("port", b"1")
+        by_root = admin.put("port", b"2")
+        for line in (
+            "user add root:pw",
+            "user grant-role root root",
+            "user add ann:pw",
+            "role add ports",
+            "role grant-permission ports readwrite port",
+            "user grant-role ann ports",
+            "auth enable",
+            f"--user ann:pw revert --to {target} port --one-key --yes",
+        ):
+            assert say(admin, line)[0] == 0
+        with coord.connect_sync(server.endpoint, user="ann", password="pw") as ann:
+            with pytest.raises(FailedPrecondition, match="did not write these keys"):
+                for_commands.send(ann, revert_report([b"port"], by_root))
+            with pytest.raises(PermissionDenied):
+                for_commands.send(ann, revert_report([b"port", b"zone"], by_root + 1))
+        text = " ".join(say(admin, "--user root:pw explain --verbose")[1].split())
+        assert f"reverted the key port (revision {by_root + 1})" in text
+        assert f"(revision {by_root})" not in text
+        assert "client.write.denied" not in text
 
 
 def test_not_even_one_key_of_a_lock_goes_back(client: coord.BlockingClient) -> None:

@@ -2,8 +2,8 @@
 
 It first tries the `revert` request, which fails if any key below the prefix has changed, so a single busy lock there
 makes it fail every time. After a failure, a read checks that the plan is still valid. The fallback is a transaction
-that compares only the keys that the plan changes. Nodes cannot tell it from other transactions, and so do not log it as
-a revert.
+that compares only the keys that the plan changes. A revert of a single key uses that transaction from the start. Nodes
+cannot tell it from other transactions, so the command reports afterwards that it was a revert.
 """
 
 from __future__ import annotations
@@ -17,7 +17,8 @@ from coord.cli.commands.history.revert_plan import Plan, too_large
 from coord.cli.flags import INT64_MAX
 from coord.cli.stdio import show_message
 from coord.client import op
-from coord.client.admin.history import KeyChange
+from coord.client.admin.history import KeyChange, revert_report
+from coord.client.sync import for_commands
 from coord.client.sync.client import BlockingClient
 from coord.client.txn import Compare, Operation, lease_of, mod_revision, value
 from coord.tools.errors import CommandError
@@ -35,7 +36,7 @@ def write_plan(client: BlockingClient, plan: Plan) -> int:
     """Apply the plan and return the new revision. Raises `CommandError` if other writes have invalidated the plan."""
     by_keys = [partial(_guarding_keys, guard) for guard in (_same_revision, _same_value)]
     attempts: list[Callable[[BlockingClient, Plan], int | None]]
-    attempts = [_of_one_key, *by_keys] if plan.is_one_key else [_guarding_prefix, _guarding_prefix, *by_keys]
+    attempts = [*by_keys] if plan.is_one_key else [_guarding_prefix, _guarding_prefix, *by_keys]
     for attempt in attempts * _ROUNDS:
         if revision := attempt(client, plan):
             return revision
@@ -69,19 +70,6 @@ def _guarding_prefix(client: BlockingClient, plan: Plan) -> int | None:
         raise
 
 
-def _of_one_key(client: BlockingClient, plan: Plan) -> int | None:
-    change = plan.changes[plan.prefix]
-    now = client.range_response(change.key)
-    if (change.after and change.after.lease) or next(iter(now.kvs), None) != change.before:
-        return None
-    values = {change.key: change.after.value if change.after else None}
-    try:
-        return client.revert(change.key, values, unchanged_since=now.header.revision)
-    except (errors.Compacted, errors.FailedPrecondition, errors.PermissionDenied):
-        # The request takes the key for a prefix, so it may be refused because of other keys.
-        return None
-
-
 def _guarding_keys(guard: _Guard, client: BlockingClient, plan: Plan) -> int | None:
     operations = [_guarded(guard, changes) for changes in _groups(list(plan.changes.values()))]
     while len(operations) > _GROUP:
@@ -92,6 +80,10 @@ def _guarding_keys(guard: _Guard, client: BlockingClient, plan: Plan) -> int | N
         if error.kind in (errors.Kind.FUTURE_REVISION, errors.Kind.REQUEST_TOO_LARGE, errors.Kind.TOO_MANY_OPS):
             return None
         raise
+    try:
+        for_commands.send(client, revert_report(plan.changes, revision))
+    except errors.CoordError as error:
+        show_message(f"Warning: the revert succeeded, but 'coord explain' may not call it a revert: {error}")
     if not plan.is_one_key:
         _report_late_write(client, plan, revision)
     return revision
