@@ -4,7 +4,6 @@ import { ask } from "./session.js";
 
 const RANGE = 20, TXN = 21, MEMBER_LIST = 42, LOCKS = 70, SERVICES = 71, OVERVIEW = 72, QUOTA_LIST = 74;
 const DISK_USAGE = 75, KEY_LIST = 76, CONNECTIONS = 77, INCIDENTS = 80, HISTORY = 81, LIMIT_USE = 93;
-const REVERT_REPORT = 99;
 export const BY_NAME = [0, 0], OLDEST_FIRST = [1, 2]; // a range's sort order and sort target
 
 function named(names, row) {
@@ -69,11 +68,6 @@ export async function history(key, revision, limit) {
   const [rows, next, compacted] = await ask(HISTORY, [key, revision, limit]);
   const version = ([pair, timeMs]) => ({ ...named("key createRevision modRevision version lease value", pair), timeMs });
   return { versions: rows.map(version), next, compacted };
-}
-
-/** Has the node log that this page's transaction at `revision` was a revert of the key. */
-export function reportRevert(key, revision) {
-  return ask(REVERT_REPORT, [key, key, 1, revision]);
 }
 
 export async function incidents() {

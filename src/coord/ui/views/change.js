@@ -6,15 +6,15 @@ import { ownerOf } from "../page/catalog.js";
 import { h } from "../page/dom.js";
 import { printable, sentence } from "../page/format.js";
 import { redraw, refreshAll } from "../page/live.js";
-import { reportRevert } from "../page/methods.js";
 import { notice } from "../page/parts.js";
 import { linkToKey } from "../page/route.js";
-import { checked, session } from "../page/session.js";
+import { ask, checked, session } from "../page/session.js";
 import { diff } from "./diff.js";
 import { OF_LOCK, isOfLock, revertRefusal } from "./refusals.js";
 import { brokenJson, editorFor } from "./value.js";
 
 const NOTHING = new Uint8Array();
+const REVERT_REPORT = 99;
 /**
  * The change in progress, or null. Its `pair` is the version of the key that the user saw, or null if there was none.
  * After a conflict, `pair` is the newer version, `base` is still the one that the change began with, and `conflict` says
@@ -182,8 +182,8 @@ async function apply(mine) {
     failure: [op.range(key)],
   }));
   refreshAll();
-  // The revert has been made, so a failed report must not look like a failed change.
-  if (succeeded && mine.version) await reportRevert(key, revision).catch(console.warn);
+  // The node logs a transaction as a revert only if it is told so. A failed report must not look like a failed change.
+  if (succeeded && mine.version) await ask(REVERT_REPORT, [key, key, 1, revision]).catch(console.warn);
   if (succeeded) return true;
   mine.pair = results[0].pairs[0] ?? null;
   const what = mine.pair ? `wrote this key at revision ${mine.pair.modRevision}` : "deleted this key";
