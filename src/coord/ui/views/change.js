@@ -8,12 +8,13 @@ import { printable, sentence } from "../page/format.js";
 import { redraw, refreshAll } from "../page/live.js";
 import { notice } from "../page/parts.js";
 import { linkToKey } from "../page/route.js";
-import { checked, session } from "../page/session.js";
+import { ask, checked, session } from "../page/session.js";
 import { diff } from "./diff.js";
 import { OF_LOCK, isOfLock, revertRefusal } from "./refusals.js";
 import { brokenJson, editorFor } from "./value.js";
 
 const NOTHING = new Uint8Array();
+const REVERT_REPORT = 99;
 /**
  * The change in progress, or null. Its `pair` is the version of the key that the user saw, or null if there was none.
  * After a conflict, `pair` is the newer version, `base` is still the one that the change began with, and `conflict` says
@@ -175,12 +176,14 @@ async function apply(mine) {
   const { key, pair, value } = mine;
   mine.problem = await refusalOf(mine);
   if (mine.problem || change !== mine) return false;
-  const { succeeded, results } = await checked(session.client.txn({
+  const { succeeded, results, revision } = await checked(session.client.txn({
     compares: [compare(key, "modRevision", "=", pair?.modRevision ?? 0)],
     success: [value === null ? op.delete(key) : op.put(key, value, { keepLease: Boolean(pair) })],
     failure: [op.range(key)],
   }));
   refreshAll();
+  // The node logs a transaction as a revert only if it is told so. A failed report must not look like a failed change.
+  if (succeeded && mine.version) await ask(REVERT_REPORT, [key, key, 1, revision]).catch(console.warn);
   if (succeeded) return true;
   mine.pair = results[0].pairs[0] ?? null;
   const what = mine.pair ? `wrote this key at revision ${mine.pair.modRevision}` : "deleted this key";
