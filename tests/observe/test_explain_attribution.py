@@ -50,10 +50,10 @@ def test_the_cluster_that_a_line_names_overrules_every_inference() -> None:
     assert [cluster_of(one, runs, events) for one in events] == ["c1", "c2"]
 
 
-@pytest.mark.parametrize(("seq", "cluster"), [(1, "c1"), (0, "")])
-def test_an_early_line_belongs_to_a_process_only_by_its_number(seq: int, cluster: str) -> None:
+@pytest.mark.parametrize(("at_s", "seq", "cluster"), [(1, 1, "c1"), (3, 1, "c2"), (1.5, 0, "")])
+def test_an_early_line_belongs_to_a_process_only_by_its_number(at_s: float, seq: int, cluster: str) -> None:
     runs = runs_of([("", "", 1, 1), ("", "c1", 2, 2), ("", "", 3, 1), ("", "c2", 4, 2)])[::-1]
-    line = event("x", 1.5, seq)
+    line = event("x", at_s, seq)
     assert cluster_of(line, runs, [line]) == cluster
 
 
@@ -92,9 +92,9 @@ def test_a_hidden_gap_begins_no_earlier_than_it_was_seen_and_needs_a_log() -> No
     assert coverage.whole_until("n1", 100) == 150
 
 
-def logs_of(lines: list[Line], *events: Event) -> Logs:
+def logs_of(lines: list[Line], *events: Event, kept_since_s: float = 0) -> Logs:
     runs = runs_of(lines)
-    return Logs("c1", Cluster(runs, list(events)), Coverage(runs, {}, 0), {})
+    return Logs("c1", Cluster(runs, list(events)), Coverage(runs, {}, kept_since_s), {})
 
 
 def fault(seq: int = 1) -> Finding:
@@ -111,9 +111,9 @@ def test_only_a_reboot_of_its_own_host_may_cost_a_log_its_end(node: str, uptime_
     assert [logs.would_show_end(fault(), until_s) for until_s in (110, inf)] == [True, known_s == 210]
 
 
-def test_a_reboot_does_not_hide_an_earlier_gap() -> None:
-    lines = [("a", "c1", 100, 1), ("a", "c1", 110, 3), *RESTART[2:]]
-    assert logs_of(lines, event(DOWNTIME, 200, 1, uptime_ms=1000)).known_until_s("n1", 100) == 100
+def test_a_reboot_does_not_hide_that_older_events_were_dropped() -> None:
+    logs = logs_of(RESTART, event(DOWNTIME, 200, 1, uptime_ms=1000), kept_since_s=105)
+    assert logs.known_until_s("n1", 100) == -inf
 
 
 def test_a_log_does_not_show_an_end_after_its_last_line_unless_its_lines_have_no_numbers() -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 
@@ -10,6 +11,7 @@ from coord.errors import PermissionDenied
 from coord.limits import LARGE_DELETE_KEYS
 from coord.mvcc.auth.store import Login
 from coord.node.node import Node
+from coord.node.writes.audit import Audit
 from coord.observe.events import ENTRY_FIELDS
 from coord.protocol.ops import Op
 from coord.testing.sim.node import SimClient, SimHost
@@ -34,6 +36,7 @@ def test_the_writes_of_one_entry_have_their_positions() -> None:
         await SimClient(node).write_many([[0, int(op), None, arguments] for op, arguments in writes])
         assert entries(machine, CHANGE) == [newest(node, position) for position in range(3)]
         assert entries(machine, "client.keys.deleted") == [newest(node, 2)]
+        assert [line["no_key_changed"] for line in machine.log.of(CHANGE)] == [None, True, None]
 
     play(scenario, audited())
 
@@ -87,3 +90,21 @@ def test_a_revert_names_its_client_as_far_as_it_is_known(name: str, address: str
         assert (line["client"], line["peer"]) == (name or None, address or None)
 
     play(scenario, host())
+
+
+def test_an_expiry_in_the_last_entry_that_is_replayed_is_marked() -> None:
+    original = Audit.applied
+
+    def as_last_replayed(audit: Audit, applied: Any, *rest: Any) -> Any:
+        audit.replay_to = applied.index
+        return original(audit, applied, *rest)
+
+    async def scenario(machine: SimHost, node: Node) -> None:
+        client = SimClient(node)
+        await client.write(Op.LEASE_GRANT, [2, 7])
+        await client.put(b"a/7", b"", 7)
+        with patch.object(Audit, "applied", as_last_replayed):
+            await until(lambda: node.machine.get(b"a/7") is None, within_s=20)
+        assert machine.log.of(CHANGE)[-1]["is_replayed"]
+
+    play(scenario, audited())

@@ -7,12 +7,17 @@ from attrs import evolve
 
 from coord.client.admin import locks
 from coord.errors import PermissionDenied
+from coord.protocol.intervals import IntervalSet, interval
+from coord.protocol.markers import MARKER
 from coord.tools.blame import live
 from coord.tools.blame.ends import LOSSES_SHOWN, worth_telling
 from coord.tools.blame.search import Found, Held, Search, Subject
 from coord.tools.blame.sentences import Wording
 from coord.types import KeyValue
+from tests.node.inspect.test_holders import play
 from tests.tools.blame.test_ends import APP, RANGE, TOOL, Store, fault, logged
+from tests.tools.blame.test_recipes import explain
+from tests.tools.blame.test_search import contend
 
 CLAIM = b"a/held/owner-" + b"0" * 16
 
@@ -136,6 +141,28 @@ def test_a_side_of_a_lock_is_not_called_free_if_the_other_may_not_be_read():
     found = Found(denied=[b"x/write/"])
     Search(Subject("lock", b"x/read"), lambda: False, found=found)._note_extent([])
     assert found.may_miss_holders
+
+
+def test_a_queue_is_not_counted_for_a_user_who_may_read_only_some_of_its_keys():
+    readable = IntervalSet()
+    for key in (b"a/", b"a/" + MARKER + b"queue"):
+        readable.add(*interval(key, b""))
+    assert list(Search(Subject("lock", b"a"), lambda: False, "ann", False, readable=readable)._ask_queue(0)) == []
+
+
+def test_a_name_is_taken_whole_and_a_reader_behind_a_writer_has_lost_nothing():
+    async def scene(cluster):
+        async with cluster.client("app", namespace="t/") as app, cluster.client("tool", namespace="t/") as tool:
+            key = await contend(app, "mail")
+            await app.put(b"mail/" + MARKER + b"queues", b"")
+            (said,), _ = await explain(tool, key)
+            assert "holds the lock t/mail since" in said
+            await contend(app, "x/write")
+            await tool.delete(await contend(app, "x/read"))
+            _, told = await explain(tool, "x/read")
+            assert (told.incidents, told.changes[0].facts.losses[0].role) == ([], "waiter")
+
+    play(scene)
 
 
 KEY, LOCK = Subject("lock", b"a/1"), Subject("lock", b"a")
