@@ -90,10 +90,11 @@ What passes
 The judge fails if an incident is invented, if a question lacks its true answer, or if the whole logs name less than 95
 % of the faults. New seeds may reveal more inventions.
 
-Two inventions are known. A stop reads as a death if only its own lines are lost, and no other member saw it: no number
-shows that the last lines of a run are missing. In logs of 1.0, two processes read as one if a cut makes their numbers
-line up, and no other line reveals the gap. Logs whose clocks differ, and that have no measurement, can mislead in more
-ways. The report warns of that.
+Three inventions are known. A stop reads as a death if only its own lines are lost, and no other member saw it: no
+number shows that the last lines of a run are missing. In logs of 1.0, two processes read as one if a cut makes their
+numbers line up, and no other line reveals the gap. Also in those, old voters that a member replays count as current if
+no other log has info lines. Logs whose clocks differ, and that have no measurement, can mislead in more ways. The
+report warns of that.
 
 Most misses are a leader's rollback that no member notices, and cuts of two seconds that leave hardly a line.
 

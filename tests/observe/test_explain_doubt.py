@@ -724,6 +724,17 @@ def test_old_voters_that_a_member_replays_before_a_gap_cost_no_quorum() -> None:
     assert story.kinds == ["member_paused"]
 
 
+@pytest.mark.parametrize(("index", "kinds"), [(8, ["member_paused"]), (10, ["member_paused", "quorum_lost"])])
+def test_voters_that_a_member_replays_from_an_older_entry_cost_no_quorum(index: int, kinds: list[str]) -> None:
+    story = Story(3)
+    story.say(4, "n2", "raft.configuration.applied", voters=["a", "b", "c"], as_of_index=9)
+    story.say(5, "n2", "raft.configuration.applied", voters=["a", "b"], as_of_index=index)
+    story.say(30, "n1", "loop.wake.delayed", ms=5000)
+    story.say(30, "n1", "raft.leader.lost", leader="a")
+    story.go_on(40)
+    assert sorted(story.kinds) == kinds
+
+
 def test_other_voters_at_its_end_do_not_prove_a_lost_quorum() -> None:
     story = Story()
     story.seq = {"n1": 50, "n2": 50}

@@ -208,14 +208,14 @@ class Logs:
     def _is_newer(self, news: Event, known: Event) -> bool:
         """Return whether the list of voters in the event `news` supersedes the one in `known`.
 
-        A later timestamp is not enough, because a member that was unreachable logs an outdated list. Within one term,
-        the list of an election counts only if a gap in the log could hide a change of the voters.
+        A later timestamp is not enough, because a member that was unreachable or replays its log has an old list.
+        Within one term, the list of an election counts only if a gap in the log could hide a change of the voters.
         """
         if news.term != known.term:
             return news.term > known.term
         if news.name == "raft.election.started":
             return not self.coverage.is_whole(known.node, known.at_s, news.at_s)
-        return news.name == "raft.configuration.applied"
+        return news.name == "raft.configuration.applied" and news.number("as_of_index") >= known.number("as_of_index")
 
     def _is_about_predecessor(self, event: Event) -> bool:
         """Return whether a failed dial was aimed at a removed member whose name has since been reused.
