@@ -394,6 +394,20 @@ def test_a_dial_that_was_refused_too_late_shows_no_cut(refused: str, at_s: float
     assert ("partition" in story.kinds) == is_cut
 
 
+@pytest.mark.parametrize("is_one_series", [False, True])
+def test_failed_dials_on_both_sides_of_a_gap_show_a_cut_only_as_one_series(is_one_series: bool) -> None:
+    story = Story(3)
+    story.say(10, "n1", "peer.link.failed", "n2", error="connection closed", began=True)
+    began_seq = story.seq["n1"]
+    story.seq["n1"] += 5
+    if not is_one_series:
+        story.say(18, "n1", "peer.link.failed", "n2", error="connection closed", began=True)
+        began_seq = story.seq["n1"]
+    story.say(18.1, "n1", "log.condition.ended", "n2", condition="peer.link.failed", began_seq=began_seq, count=2)
+    story.go_on(20)
+    assert ("partition" in story.kinds) == is_one_series
+
+
 def test_a_voter_without_a_known_name_may_be_the_one_that_seems_unheard() -> None:
     story = Story()
     story.say(11, "n1", "raft.quorum.lost", heard=["a", "f"])

@@ -211,8 +211,10 @@ def _known_until_s(logs: Logs, outage: Outage) -> float:
     This can be earlier than its `ended_s`, because the real end may be hidden in a gap in the log.
     """
     first = outage.events[0]
-    dials = (one.at_s for one in outage.events if logs.start_of(one) in outage.events)
-    return min(outage.ended_s, max(first.at_s, logs.coverage.whole_until(first.node, first.at_s), *dials))
+    whole_s = max(first.at_s, logs.coverage.whole_until(first.node, first.at_s))
+    # A series of failed dials spans a gap only if the series began before that gap.
+    before = [one for one in outage.events if one.at_s <= whole_s]
+    return min(outage.ended_s, max([whole_s, *(one.at_s for one in outage.events if logs.start_of(one) in before)]))
 
 
 def _excludes_pause(logs: Logs, name: str, outage: Outage) -> bool:
