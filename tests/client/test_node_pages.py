@@ -88,10 +88,10 @@ def test_a_call_that_a_node_lacks_fails_with_the_error_of_that_node(monkeypatch:
     dispatch = Dispatcher.dispatch
 
     def older(self: Dispatcher, sink: Any, request_id: int, method: int, *rest: Any) -> None:
-        dispatch(self, sink, request_id, 99 if method == Method.RANGE_PAGE else method, *rest)
+        dispatch(self, sink, request_id, 999 if method == Method.RANGE_PAGE else method, *rest)
 
     async def scenario(client: Client) -> None:
-        with pytest.raises(Unimplemented, match=r"^unknown method 99$"):
+        with pytest.raises(Unimplemented, match=r"^unknown method 999$"):
             await anext(aiter(client.range("k", prefix=True, page=9)))
 
     monkeypatch.setattr(Dispatcher, "dispatch", older)

@@ -282,7 +282,7 @@ def test_invalid_requests_get_the_reason() -> None:
     async def scenario(host: SimHost, node: Node) -> None:
         client = SimClient(node)
         for method, arguments, text in (
-            (99, [], "unknown method 99"),
+            (999, [], "unknown method 999"),
             (Method.RANGE, [1], "key"),
             (Method.LEASE_KEEP_ALIVE, [[]], "list of lease ids"),
             (Method.LEASE_TIME_TO_LIVE, [1.5], "float"),

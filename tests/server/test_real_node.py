@@ -171,7 +171,7 @@ def test_watch_and_its_notifications(client: Client) -> None:
 
 
 def test_unknown_methods_and_items_are_refused_by_name(client: Client) -> None:
-    client.link.send(encode([1, [[1, 99, 0, []]]]))
+    client.link.send(encode([1, [[1, 999, 0, []]]]))
     client.request_id = 1
     assert client.reply()[3][0] == "Unimplemented"
     client.link.send(encode([1, [[1, 20, 0, [b"k"] + [0] * 20]]]))
