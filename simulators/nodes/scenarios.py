@@ -302,6 +302,8 @@ async def _change_leader(cluster: Cluster) -> None:
 
 async def _lease_exists(cluster: Cluster) -> bool:
     node = cluster.node(await cluster.leader())
+    while not node.raft.is_ready_to_read or node.machine.applied_index < node.raft.log.committed:
+        await cluster.advance(0.01)  # a leader that has just restarted is still replaying its log
     return node.machine.lease_ttl(_LEASE) > 0
 
 
