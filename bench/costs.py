@@ -35,13 +35,13 @@ import coord
 from coord.config import load
 from coord.disk import RealFile
 from coord.etcd.encoding.protobuf import write
+from coord.loops.poller import current_poller
 from coord.node.core.options import Environment
 from coord.node.core.ports import Done, Job
 from coord.node.node import Node
 from coord.observe.event_spec import Level
 from coord.observe.log import open_log
 from coord.observe.sdnotify import Notifier
-from coord.runtime.poller import current_poller
 from coord.server import main as server
 from coord.server.monitoring.event_saver import EventSaver
 from coord.server.platform import Platform

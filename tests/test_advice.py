@@ -11,7 +11,7 @@ import pytest
 from coord.config import ServeConfig
 from coord.disk import remedy_for
 from coord.errors import ConfigError
-from coord.helpers.members_file import read_members
+from coord.files.members_file import read_members
 from coord.node.peers.clone_check import unheard_warning
 from coord.protocol.entries import Member
 from coord.server.clients import join

@@ -15,7 +15,7 @@ import pytest
 import coord
 from bench.launcher import free_port
 from coord.cli import main as entry
-from coord.helpers.libraries import REQUIREMENTS, MissingLibraryError, installation_advice
+from coord.system.libraries import REQUIREMENTS, MissingLibraryError, installation_advice
 from coord.testing.local_node import local_node
 
 SOURCE = Path(coord.__file__).parent.parent

@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 
 from bench.launcher import Server, free_port
-from coord.helpers.libraries import REQUIREMENTS
+from coord.system.libraries import REQUIREMENTS
 from tests.integration.certificates import Files
 
 ROOT = Path(__file__).parent.parent

@@ -33,7 +33,7 @@ LAYERS = (
     {"raft"},
     {"protocol", "observe"},
     {"transport"},
-    {"runtime"},
+    {"loops"},
     {
         "_version",
         "types",
@@ -44,7 +44,9 @@ LAYERS = (
         "config",
         "disk",
         "moved",
-        "helpers",
+        "text",
+        "files",
+        "system",
         "remedies",
     },
 )
@@ -74,7 +76,7 @@ NODE_LAYERS = (
 OF_CLIENTS = {
     "protocol",
     "transport",
-    "runtime",
+    "loops",
     "_version",
     "types",
     "errors",
@@ -83,7 +85,9 @@ OF_CLIENTS = {
     "codec",
     "moved",
     "remedies",
-    "helpers",
+    "text",
+    "files",
+    "system",
 }
 """The only packages that the client may load, because it runs in other people's programs."""
 RUNNING_NODES = {
@@ -169,7 +173,7 @@ HOMES = {
     "orjson": {"observe", "etcd", "node", "tools"},
     "pytest": {"testing"},
     "structlog": {"observe"},
-    "trio": {"transport", "runtime", "etcd", "node", "server", "client", "cli", "tools", "testing"},
+    "trio": {"transport", "loops", "etcd", "node", "server", "client", "cli", "tools", "testing"},
     "trio_websocket": {"transport"},
     "websockets": {"transport"},
     "wsproto": {"transport"},
@@ -209,7 +213,7 @@ CLASSIFIERS = {
     "etcd.status._text_of": "coord's errors, for the clients of etcd",
     "node.snapshots.receiver.rejection_of": "the refusal of a snapshot",
     "observe.explain.uncoded_reasons": "the logs of releases whose reasons have no code",
-    "runtime.on_asyncio.scopes": "anyio's cancellations",
+    "loops.on_asyncio.scopes": "anyio's cancellations",
     "store.lmdb.env.translate": "the errors of LMDB",
     "tools.bucket.answers": "the errors of obstore",
     "tools.bucket.failures": "the answers of object storage",
@@ -422,7 +426,7 @@ def test_no_module_of_a_node_imports_a_recipe() -> None:
                 wrong.append(f"{module.at(node)}: imports {name}")
             elif other and other.package == "client" and other not in reached:
                 reached.append(other)
-    assert by_name["client.layout.queue_counts"] in reached
+    assert by_name["client.work_keys.queue_counts"] in reached
     assert not wrong, "\n".join(wrong)
 
 

@@ -8,8 +8,8 @@ from typing import Final
 from attrs import define, field
 
 from coord.client.connection.endpoints import Endpoint
-from coord.runtime.current import current_loop
-from coord.runtime.loop import Nursery
+from coord.loops.current import current_loop
+from coord.loops.loop import Nursery
 from coord.testing.memory_links import MemoryWire
 from coord.transport.link import Link, LinkClosed, LinkFailed
 from simulators.loops.cluster import Cluster, Connection

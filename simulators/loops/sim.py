@@ -27,8 +27,8 @@ from typing import Final
 
 from attrs import define, field
 
+from coord.loops.current import current_loop
 from coord.protocol.markers import MARKER
-from coord.runtime.current import current_loop
 from coord.testing.deterministic import Trace, fork
 from coord.types import LeaseId
 from simulators.checks.lock_uses import LockUses

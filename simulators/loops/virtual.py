@@ -11,10 +11,10 @@ from typing import Any, Final
 import trio
 from attrs import frozen
 
-from coord.runtime.current import current_loop, serving
-from coord.runtime.loop import Event
-from coord.runtime.on_threads.loop import loop_of
-from coord.runtime.on_threads.scheduler import Scheduler, Task
+from coord.loops.current import current_loop, serving
+from coord.loops.loop import Event
+from coord.loops.on_threads.loop import loop_of
+from coord.loops.on_threads.scheduler import Scheduler, Task
 from coord.testing.deterministic import run_seeded
 
 NOTHING_LEFT: Final = "every task waits, and for nothing that will happen"

@@ -9,8 +9,8 @@ from typing import Protocol
 from attrs import define, field
 
 from coord.client.driver import Driver
-from coord.runtime.current import current_loop
-from coord.runtime.loop import Event, Loop
+from coord.loops.current import current_loop
+from coord.loops.loop import Event, Loop
 from coord.testing.deterministic import Trace
 from simulators.loops.cluster import Cluster
 from simulators.loops.network import Network

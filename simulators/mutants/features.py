@@ -12,7 +12,7 @@ MUTANTS: Final = (
     Mutant(
         "list the contenders of a lock in the order of their keys",
         "S25",
-        (Patch("coord.mvcc.sessions.locks", "contenders.sort()", "contenders.sort(key=lambda one: one.key)"),),
+        (Patch("coord.mvcc.locks.holders", "contenders.sort()", "contenders.sort(key=lambda one: one.key)"),),
         SEEDS_MAX,
         finds="is listed as a waiter",
         setting="locks",
@@ -137,7 +137,7 @@ MUTANTS: Final = (
             (
                 "let kinds of one name pass each other",
                 "two fences of one name",
-                "coord.mvcc.sessions.rivals",
+                "coord.mvcc.locks.rivals",
                 "if kind == LockKind.ETCD or not",
                 "if True or not",
             ),

@@ -39,7 +39,7 @@ MUTANTS: Final = (
         "recipes",
         (
             Patch(
-                "coord.client.layout.queue_keys",
+                "coord.client.work_keys.queue_keys",
                 "for kv in owners.kvs if kv.lease}\n    found",
                 "for kv in ()}\n    found",
             ),

@@ -93,7 +93,7 @@ _ON_ASYNCIO: Final = (
         "asyncio",
         "shield nothing on asyncio",
         (
-            "coord.runtime.on_asyncio.scopes",
+            "coord.loops.on_asyncio.scopes",
             "        if scope.is_shield:\n            return scope\n",
             "        if scope.is_shield:\n            return None\n",
         ),
@@ -102,7 +102,7 @@ _ON_ASYNCIO: Final = (
         "asyncio",
         "forget a cancellation that was held back on asyncio",
         (
-            "coord.runtime.on_asyncio.scopes",
+            "coord.loops.on_asyncio.scopes",
             "        if self.is_shield:\n            _redeliver(task)\n"
             "        if self.holds_foreign:\n            _redeliver_foreign(task)\n",
             "",
@@ -114,13 +114,13 @@ _ON_THREADS: Final = (
     _mutant(
         "threads",
         "shield nothing for threads",
-        ("coord.runtime.on_threads.scheduler", "            if scope.is_shield:\n                return False\n", ""),
+        ("coord.loops.on_threads.scheduler", "            if scope.is_shield:\n                return False\n", ""),
     ),
     _mutant(
         "threads",
         "keep the timers in no order for threads",
         (
-            "coord.runtime.on_threads.scheduler",
+            "coord.loops.on_threads.scheduler",
             "        heapq.heappush(self._timers, (when, next(self._count), timer))\n",
             "        self._timers.append((when, next(self._count), timer))\n",
         ),
@@ -129,7 +129,7 @@ _ON_THREADS: Final = (
         "threads",
         "give up a timer by removing the first for threads",
         (
-            "coord.runtime.on_threads.scheduler",
+            "coord.loops.on_threads.scheduler",
             "        timer.call = None\n        self._stale += 1\n",
             "        self._timers[0][2].call = None\n        self._stale += 1\n",
         ),

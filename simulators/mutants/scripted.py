@@ -14,7 +14,7 @@ def _mutant(name: str, rule: str, test: str, *patches: tuple[str, str, str]) -> 
     return Mutant(name, rule, tuple(Patch(*patch) for patch in patches), seeds_max=1, setting=test)
 
 
-_SCOPES: Final = "coord.runtime.on_asyncio.scopes"
+_SCOPES: Final = "coord.loops.on_asyncio.scopes"
 _STREAMS: Final = "tests/etcd/test_slow_streams.py::"
 _TXN: Final = "tests/cli/commands/keys/test_txn.py::test_random_extra_input_is_obeyed_or_refused"
 _MIRROR: Final = "tests/tools/mirror/test_json_client.py::"

@@ -27,7 +27,7 @@ RECREATED: Final = "copies of released keys"
 
 def full_lease_rows() -> AbstractContextManager[object]:
     """Leave no room for notes in the row of a lease, as if each session held hundreds of locks."""
-    return patch("coord.mvcc.sessions.leases.LOCK_NOTES_BYTES_PER_LEASE", 0)
+    return patch("coord.mvcc.leases.table.LOCK_NOTES_BYTES_PER_LEASE", 0)
 
 
 async def hold_any_kind(caller: Caller, cluster: Cluster) -> None:

@@ -27,7 +27,7 @@ from attrs import define, field
 from coord.codec import decode
 from coord.errors import AnswerGone
 from coord.mvcc import quotas
-from coord.mvcc.sessions import leases
+from coord.mvcc.leases import table as leases
 from coord.protocol.release import known_by
 from coord.testing.checks.ledger import Ledger
 from coord.testing.cluster import Cluster

@@ -13,10 +13,10 @@ from coord.cli.commands.history.revert_plan import Plan
 from coord.client import op
 from coord.client.admin.history import KeyChange
 from coord.client.client import Client
-from coord.client.layout import catalog
-from coord.client.layout.catalog import Catalog
 from coord.client.recipes.runner.aio import run
 from coord.client.txn import create_revision
+from coord.client.work_keys import catalog
+from coord.client.work_keys.catalog import Catalog
 from coord.errors import CoordError
 from coord.limits import ALLOWANCE_BYTES_MIN, QUOTA_BACKEND_BYTES_DEFAULT
 from coord.testing.cluster import Cluster

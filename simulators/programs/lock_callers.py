@@ -17,8 +17,8 @@ from coord.client.client import Client
 from coord.client.recipes.locks.lock.state import Asker
 from coord.client.recipes.session.aio import Session
 from coord.errors import CoordError, LockTimeout, LockUnreachable, OwnershipLost
-from coord.runtime.current import current_loop
-from coord.runtime.loop import Loop, Nursery
+from coord.loops.current import current_loop
+from coord.loops.loop import Loop, Nursery
 from simulators.checks.lock_uses import PERMITS, SANE_WAIT_S, LockUses, Use, tokens_of
 
 CALLS: Final = (

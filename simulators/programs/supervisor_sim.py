@@ -27,10 +27,10 @@ import trio
 from attrs import define, field
 
 import coord
-from coord.client.layout import records
 from coord.client.recipes.workers.once import late_success
 from coord.client.recipes.workers.once.steps import Caller as JobCaller
 from coord.client.steps import Steps
+from coord.client.work_keys import records
 from coord.errors import CoordError
 from coord.testing.checks.history import History
 from coord.testing.cluster import Cluster, open_cluster
@@ -116,7 +116,7 @@ def run(seed: int, show: Callable[[str], None] | None = None, plan: Plan | None 
         patch("coord.client.recipes.session.aio.time", clock),
         patch("coord.client.recipes.workers.supervisor.routines.time", clock),
         patch("coord.client.recipes.workers.supervisor.routines.record_late", observer.record_late),
-        patch("coord.client.program.log.LOG.disabled", True),
+        patch("coord.client.log.LOG.disabled", True),
     ):
         trace = run_traced(seed, partial(_play, observer), DURATION_S_MAX, show)
     report.digest = trace.digest

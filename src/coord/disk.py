@@ -28,7 +28,7 @@ from pathlib import Path
 from typing import Final, Protocol
 
 from coord.errors import DataDirBusyError, DataDirError, DiskError, DiskFullError
-from coord.helpers.ownership import give_to_owner, giving_to, new_owner, node_owner
+from coord.files.ownership import give_to_owner, giving_to, new_owner, node_owner
 from coord.limits import MIB
 from coord.reasons import Reason, ReasonCode
 from coord.remedies import Remedy, advice, joined

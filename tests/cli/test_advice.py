@@ -14,8 +14,8 @@ import pytest
 
 from bench.launcher import Server
 from coord.cli.output.simple import SimplePrinter
-from coord.helpers.printable import printable
-from coord.helpers.shell import for_shell
+from coord.text.printable import printable
+from coord.text.shell import for_shell
 from tests.cli.runners import SOURCE, clean_environ, node, run_here
 
 WORDS = ["n4", "a b; echo", "n$(echo)", "`echo`", "it's", 'a"b\\', "a!b", "*", "Zürich", "a\n'1\\", "\x1b\udcff\u2028"]

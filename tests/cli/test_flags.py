@@ -26,8 +26,8 @@ from coord.cli.flags import (
     text_value,
 )
 from coord.cli.global_flags import settings_of
+from coord.text.quoting import quote, quote_char, unquote
 from coord.tools.errors import CommandError
-from coord.tools.quoting import quote, quote_char, unquote
 
 FLAGS = (
     Flag("prefix", ""),

@@ -7,8 +7,8 @@ from contextlib import suppress
 
 import pytest
 
-from coord.runtime.on_asyncio.loop import ASYNCIO
-from coord.runtime.on_asyncio.tasks import has_started
+from coord.loops.on_asyncio.loop import ASYNCIO
+from coord.loops.on_asyncio.tasks import has_started
 from simulators.loops.virtual import run_on_asyncio
 from tests.client.test_asyncio import run_scenario
 

@@ -45,5 +45,5 @@ def test_a_job_follows_the_faked_time(endpoint: str) -> None:
 
 
 def test_the_client_measures_no_time_by_a_clock_that_freezegun_fakes() -> None:
-    paths = [path for part in ("client", "runtime", "transport") for path in (SOURCE / part).rglob("*.py")]
+    paths = [path for part in ("client", "loops", "system", "transport") for path in (SOURCE / part).rglob("*.py")]
     assert [str(path) for path in paths if FAKED_CLOCK.search(path.read_text(encoding="utf-8"))] == []

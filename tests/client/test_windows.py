@@ -14,8 +14,8 @@ import pytest
 import coord
 from coord.client.recipes.workers.once.periods import schedule_of
 from coord.client.recipes.workers.once.zones import Zone
-from coord.helpers.windows import ONLY_THE_CLIENT
-from coord.runtime.on_threads import files
+from coord.loops.on_threads import files
+from coord.system.windows import ONLY_THE_CLIENT
 from coord.testing.local_node import local_node
 from tests.client import windows_program
 
@@ -92,7 +92,7 @@ def test_the_default_loop_of_windows_is_refused_at_once(monkeypatch):
             pytest.fail("this loop cannot wait for sockets")
 
     # Linux cannot run the real one.
-    monkeypatch.setattr("coord.runtime.on_asyncio.loop.BaseProactorEventLoop", asyncio.SelectorEventLoop)
+    monkeypatch.setattr("coord.loops.on_asyncio.loop.BaseProactorEventLoop", asyncio.SelectorEventLoop)
     with pytest.raises(RuntimeError, match=r"on Windows.*SelectorEventLoop.*WSL"):
         asyncio.run(main())
 

@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from coord.config import OPTIONS, QUOTA_OFF, ServeConfig, Url, load
 from coord.config.quantities import duration_ms
 from coord.errors import ConfigError
-from coord.helpers.sizes import size_bytes
+from coord.text.sizes import size_bytes
 
 
 def no_file(path: str) -> str:

@@ -8,9 +8,9 @@ from coord.cli.flags import days_value, duration_value
 from coord.cli.signals import TTL
 from coord.config import load
 from coord.config.quantities import duration_ms
-from coord.helpers.moments import parse_time_ms
-from coord.helpers.sizes import size_bytes
 from coord.store.offline.replay import time_text
+from coord.text.moments import parse_time_ms
+from coord.text.sizes import size_bytes
 
 
 @pytest.mark.parametrize(("text", "seconds"), [("30s", 30), ("1d", 86_400), ("1.5w", 907_200), ("1 h 2 min", 3720)])

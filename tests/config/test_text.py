@@ -9,7 +9,7 @@ import pytest
 
 from coord.config import ServeConfig, load
 from coord.errors import ConfigError
-from coord.helpers.text_file import decode_text, parse_toml
+from coord.files.text_file import decode_text, parse_toml
 
 TEXT = 'name = "n1 "\nelection-timeout = "2s "\ninitial-cluster-token = "Zürich"  \nlog-level = "INFO"\n'
 

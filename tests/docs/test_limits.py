@@ -35,9 +35,9 @@ ROWS = {
     "the tasks of one client": "client.recipes.locks.session_pool.state:SESSIONS_MAX",
     "the parties": "client.recipes.locks.barrier.party:PARTIES_MAX",
     "the partitions": "client.recipes.workers.partitions.steps:NAMES_MAX",
-    "the name of a job": "client.layout.records:NAME_BYTES_MAX",
+    "the name of a job": "client.work_keys.records:NAME_BYTES_MAX",
     "a cron expression": "client.recipes.workers.once.periods:_EXPRESSION_CHARACTERS_MAX",
-    "the delay of": "client.layout.queue_keys:DELAY_S_MAX",
+    "the delay of": "client.work_keys.queue_keys:DELAY_S_MAX",
     "the `concurrency`": "client.recipes.workers.supervisor.routines:CONCURRENCY_MAX",
     "the name of a service": "client.recipes.views.discovery.instances:SERVICE_BYTES_MAX",
     "the address of an": "protocol.services:ADDRESS_CHARACTERS_MAX protocol.services:DOCUMENT_BYTES_MAX",
@@ -72,7 +72,7 @@ ROWS = {
     "a configuration file": "config.load:_FILE_BYTES_MAX",
     "a file for `coord apply`": "tools.users.declaration:FILE_BYTES_MAX",
     "a profile": "client.connection.profile:_FILE_BYTES_MAX",
-    "the addresses of": "helpers.host_files:SEEDS_MAX",
+    "the addresses of": "files.host_files:SEEDS_MAX",
 }
 """The constants in each row of a table, by the row's first words. A name without a module is in `limits.py`."""
 

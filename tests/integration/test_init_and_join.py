@@ -33,7 +33,7 @@ from coord.client.connection.profile import read_profile
 from coord.client.sync.client import BlockingClient
 from coord.config import Url
 from coord.errors import ApiError, PermissionDenied
-from coord.helpers.atomic_file import write_atomically
+from coord.files.atomic_file import write_atomically
 from coord.limits import JOIN_FAILURES_FREE
 from coord.protocol.invites import Token, parse_token
 from coord.tools.certs.files import local_files

@@ -15,9 +15,9 @@ from coord.limits import MIB
 from coord.mvcc import slicing
 from coord.mvcc.auth import rows as auth_rows
 from coord.mvcc.auth import store as auth
+from coord.mvcc.leases import table as leases
 from coord.mvcc.machine import read_entry
 from coord.mvcc.reads import ranges
-from coord.mvcc.sessions import leases
 from coord.mvcc.writes import writer as writes
 from coord.mvcc.writes.exactly_once import GONE_TEXT
 from coord.protocol.entries import encode_entry, encode_import_step, encode_version

@@ -21,10 +21,10 @@ from coord.limits import ANSWER_BYTES_KEPT, ENTRY_ANSWER_BYTES_MAX, REPLY_BYTES_
 from coord.mvcc import slicing
 from coord.mvcc.apply_result import ApplyResult
 from coord.mvcc.auth import rows as auth_rows
+from coord.mvcc.leases import table as leases
 from coord.mvcc.machine import StateMachine
 from coord.mvcc.reads import ranges
 from coord.mvcc.records import encode_record
-from coord.mvcc.sessions import leases
 from coord.mvcc.writes import txn, writer
 from coord.mvcc.writes.exactly_once import GONE_TEXT
 from tests.integration.releases import SECOND, Release, unpack

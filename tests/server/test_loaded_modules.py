@@ -40,5 +40,5 @@ def test_a_node_that_has_counted_queues_and_jobs_has_loaded_no_recipe(tmp_path: 
 
         until(has_counted, 60, each_s=0.2)
     loaded = imports.read_text().split()
-    assert "coord.client.layout.queue_counts" in loaded
+    assert "coord.client.work_keys.queue_counts" in loaded
     assert not [name for name in loaded if name.startswith("coord.client.recipes")]

@@ -12,12 +12,12 @@ from attrs import evolve
 
 from coord.client import requests
 from coord.client.batched_reads import together
-from coord.client.layout.job_status import status_of_all
-from coord.client.layout.queue_counts import QueueCounts, counts_at
-from coord.client.layout.queue_keys import delayed_id, timed_id
 from coord.client.recipes.runner.aio import run
 from coord.client.recipes.workers.queue.inspect import counts_of_all
 from coord.client.steps import Reply, call
+from coord.client.work_keys.job_status import status_of_all
+from coord.client.work_keys.queue_counts import QueueCounts, counts_at
+from coord.client.work_keys.queue_keys import delayed_id, timed_id
 from coord.errors import DeadlineExceeded, LockLost, PermissionDenied
 from coord.mvcc.index.key_index import KeyIndex
 from coord.observe.metrics import Metrics

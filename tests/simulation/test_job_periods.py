@@ -8,9 +8,9 @@ from types import SimpleNamespace
 import pytest
 import trio
 
-from coord.client.layout import records
 from coord.client.recipes.workers.once import forgotten, period_marks, steps
 from coord.client.recipes.workers.once.clock_skew import skew_of
+from coord.client.work_keys import records
 from coord.errors import LockTimeout, RunFailed
 from simulators.nodes.scenarios import play
 from tests.simulation.test_jobs import Dates, fail, keys, on_a_node, succeed

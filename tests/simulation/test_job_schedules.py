@@ -13,9 +13,9 @@ from types import SimpleNamespace
 import pytest
 import trio
 
-from coord.client.layout.job_status import status_of
 from coord.client.recipes.runner.aio import run
 from coord.client.recipes.workers.once import steps
+from coord.client.work_keys.job_status import status_of
 from coord.errors import RunFailed
 from simulators.nodes.scenarios import play
 from tests.simulation.test_jobs import Dates, fail

@@ -12,8 +12,8 @@ from attrs import evolve
 
 from coord import QueueCounts, create_revision, op
 from coord.client.driver import Driver
-from coord.client.layout.queue_keys import due_time_s
 from coord.client.recipes.workers.queue.offer import CANDIDATES_MAX
+from coord.client.work_keys.queue_keys import due_time_s
 from coord.codec import encode
 from coord.errors import FenceLost, InvalidArgument, LockLost, LockUnreachable, OutcomeUnknown, no_space, too_many_ops
 from coord.protocol.ops import Op

@@ -17,8 +17,8 @@ from coord.errors import ConfigError, DamageError, DataDirError, DiskError
 from coord.limits import GIB, MIB
 from coord.mvcc.backend import Table
 from coord.mvcc.index.key_index import KeyIndex
+from coord.mvcc.leases.table import LeaseTable
 from coord.mvcc.revisions.history import load_records
-from coord.mvcc.sessions.leases import LeaseTable
 from coord.store.layout import DATABASES, FORMAT_KEY, OWN, check_values, seal_value
 from coord.store.lmdb.env import MAP_BYTES, map_bytes_allowed, translate
 from coord.store.store import Store

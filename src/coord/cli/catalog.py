@@ -6,11 +6,11 @@ from collections.abc import Collection
 from typing import Any, Final
 
 from coord.cli.flags import Flag, Parsed
-from coord.client.layout import catalog
-from coord.client.layout.catalog import Catalog, Entry
 from coord.client.sync import for_commands
 from coord.client.sync.client import BlockingClient
-from coord.tools.quoting import quote
+from coord.client.work_keys import catalog
+from coord.client.work_keys.catalog import Catalog, Entry
+from coord.text.quoting import quote
 
 WITH_QUEUES_AND_JOBS: Final = Flag(
     "with-queues-and-jobs",

@@ -21,8 +21,8 @@ from coord.client.client import Client
 from coord.client.connection.profile_file import PROFILE_LOG
 from coord.client.recipes.outages import PAUSE_S
 from coord.errors import CoordError
-from coord.helpers.redaction import redact
-from coord.helpers.shell import for_shell
+from coord.text.redaction import redact
+from coord.text.shell import for_shell
 from coord.tools.errors import SHOWN_MAX, CommandError
 from coord.tools.services.status import Status
 from coord.tools.wait import may_pass

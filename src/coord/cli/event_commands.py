@@ -13,9 +13,9 @@ from typing import Final
 from coord.cli.signals import Interrupted, interruptible
 from coord.cli.stdio import report_ignored, show_message
 from coord.limits import KIB
+from coord.text.quoting import quote
 from coord.tools.errors import CommandError
 from coord.tools.guardian.process import descendants, kill, set_subreaper, without
-from coord.tools.quoting import quote
 from coord.tools.wait import Wait
 from coord.types import Event, Revision
 

@@ -19,7 +19,7 @@ from coord.client.connection.endpoints import parse_endpoints
 from coord.client.connection.profile import HOST_PROFILE, Profile, check_namespace, read_profile
 from coord.client.connection.profile_file import ProfileFile
 from coord.errors import ApiError, ClientError, Kind, PermissionDenied
-from coord.helpers.redaction import HIDDEN, hide_login
+from coord.text.redaction import HIDDEN, hide_login
 from coord.tools.errors import (
     EXIT_ARGUMENTS,
     EXIT_CONNECTION,

@@ -15,9 +15,9 @@ from coord.cli.stdio import report_ignored
 from coord.client.recipes.locks.lock.sync import BlockingOwnership
 from coord.client.recipes.session.sync import BlockingSession
 from coord.errors import LockLost
+from coord.text.quoting import quote
 from coord.tools.errors import CommandError
 from coord.tools.guardian.launcher import CommandExit, GuardedCommand, check_executable
-from coord.tools.quoting import quote
 
 
 class Stopped(CommandError):

@@ -12,10 +12,10 @@ from subprocess import CalledProcessError
 from typing import IO, Final, Self, cast
 
 from coord.cli.guarded_command import environ_under
-from coord.client.program.log import LOG
+from coord.client.log import LOG
 from coord.client.recipes.workers.queue.aio import Item
 from coord.client.recipes.workers.queue.sync import BlockingItem
-from coord.helpers.linux_calls import memory_file
+from coord.system.linux_calls import memory_file
 from coord.tools.errors import CommandError
 from coord.tools.guardian.launcher import BackgroundCommand, CannotRun, CommandExit, cannot_run
 from coord.tools.guardian.process import TAIL_BYTES

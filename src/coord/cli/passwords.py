@@ -8,10 +8,10 @@ from collections.abc import Mapping, Sequence
 from getpass import getpass
 
 from coord.cli.stdin import read_line
-from coord.helpers.printable import printable
-from coord.helpers.redaction import HIDDEN, hide_login
+from coord.text.printable import printable
+from coord.text.quoting import quote
+from coord.text.redaction import HIDDEN, hide_login
 from coord.tools.errors import bad_arguments
-from coord.tools.quoting import quote
 
 
 def clean_password(text: str) -> str:

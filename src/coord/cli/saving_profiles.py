@@ -17,7 +17,7 @@ from coord.cli.global_flags import Settings
 from coord.cli.public_pages import get_page
 from coord.cli.stdio import show, show_message
 from coord.client.connection.profile import Profile, read_profile, render_profile
-from coord.helpers.atomic_file import write_atomically
+from coord.files.atomic_file import write_atomically
 from coord.tools.errors import CommandError
 from coord.tools.profile_file import update_profile
 from coord.transport.tls.socket import HANG_UPS

@@ -10,7 +10,7 @@ from typing import Final, cast
 
 from attrs import define, field
 
-from coord.helpers.text_file import UTF_16, encoding_of
+from coord.files.text_file import UTF_16, encoding_of
 from coord.limits import KIB, MIB
 from coord.tools.errors import EXIT_INPUT, CommandError
 

@@ -16,8 +16,8 @@ import threading
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Final
 
-from coord.helpers.printable import printable
-from coord.helpers.redaction import redact
+from coord.text.printable import printable
+from coord.text.redaction import redact
 from coord.tools.errors import EXIT_INPUT, CommandError
 
 if TYPE_CHECKING:

@@ -22,8 +22,8 @@ from coord.cli.stdio import show_message
 from coord.client.connection.profile import Profile, read_profile, render_profile
 from coord.client.sync.client import BlockingClient, connect_sync
 from coord.errors import InvalidArgument
-from coord.helpers.atomic_file import write_atomically
-from coord.helpers.shell import for_shell
+from coord.files.atomic_file import write_atomically
+from coord.text.shell import for_shell
 from coord.tools.errors import CommandError, bad_arguments, file_errors
 from coord.tools.users.bare_prefixes import bare_prefix_warnings, new_bare_prefixes
 from coord.tools.users.declaration import User

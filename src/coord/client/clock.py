@@ -8,7 +8,7 @@ from collections.abc import Callable
 from typing import Final
 
 from coord.protocol.client_protocol import bad_timeout
-from coord.runtime import real_time
+from coord.system import real_time
 
 Clock = Callable[[], float]
 """A function that returns the seconds since an arbitrary moment, so only differences are meaningful."""

@@ -18,8 +18,8 @@ from typing import Final, Literal, NamedTuple, Protocol
 from coord.client.core.client_core import ClientCore
 from coord.client.fence import FENCES_MAX, AllFences, Fences, KeyFence, WriteCounter, all_fences
 from coord.errors import FenceLost, OwnershipLost
-from coord.runtime import forks
-from coord.runtime.current import from_any_thread, running_task, waiting_contexts
+from coord.loops.current import from_any_thread, running_task, waiting_contexts
+from coord.system import forks
 
 Given = Fences | Literal[False] | None
 """What a program gives as `fence=`. None means the default, and False means no fence."""

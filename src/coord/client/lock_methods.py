@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Generic, TypeVar
 
-from coord.client.program.lazy import LazyModule
+from coord.client.lazy import LazyModule
 from coord.client.txn import Key
 from coord.limits import SESSION_TTL_S_DEFAULT
 

@@ -15,7 +15,7 @@ from typing import Any, Final, Self, TypeVar
 
 from attrs import define, field
 
-from coord.client.program.misuse import refuse_truth
+from coord.client.misuse import refuse_truth
 from coord.client.requests import RangeOptions
 from coord.client.responses import RangeResponse
 from coord.client.txn import Key, interval

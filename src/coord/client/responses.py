@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, Final
 from attrs import frozen
 
 from coord.client.header import Header as Header
-from coord.client.program.lazy import LazyModule
+from coord.client.lazy import LazyModule
 from coord.protocol.entries import Member
 from coord.types import Event, EventType, KeyValue, LeaseId, Revision
 

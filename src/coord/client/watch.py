@@ -11,7 +11,7 @@ from attrs import evolve
 from coord.client.core.calls import Subscription
 from coord.client.core.watch_state import WatchState
 from coord.client.driver import Driver
-from coord.client.program.misuse import EnteredAsync
+from coord.client.misuse import EnteredAsync
 from coord.client.responses import Batch, Header
 from coord.errors import ApiError, ClientClosed, CoordError
 from coord.types import Revision

@@ -16,10 +16,10 @@ from coord.config.options import ENVIRONMENT_PREFIX, Option
 from coord.config.quantities import duration_ms, duration_text
 from coord.config.serve import OPTIONS, ServeConfig, check
 from coord.errors import ConfigError
-from coord.helpers.printable import join_lines
-from coord.helpers.redaction import hide_login, refuse_secret
-from coord.helpers.text_file import decode_text, parse_toml
+from coord.files.text_file import decode_text, parse_toml
 from coord.limits import KIB
+from coord.text.printable import join_lines
+from coord.text.redaction import hide_login, refuse_secret
 
 _BY_NAME: Final = {option.name: option for option in OPTIONS}
 _HOUR_MS: Final = 3_600_000

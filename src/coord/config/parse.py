@@ -6,8 +6,8 @@ from collections.abc import Callable
 from typing import Final
 
 from coord.config.quantities import duration_ms, duration_text
-from coord.helpers.sizes import size_bytes, size_text
 from coord.limits import QUOTA_BACKEND_BYTES_DEFAULT
+from coord.text.sizes import size_bytes, size_text
 
 QUOTA_OFF: Final = -1
 """The value of `quota_backend_bytes` that means that the quota is turned off."""

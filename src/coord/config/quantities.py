@@ -5,7 +5,7 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import Final
 
-from coord.helpers.durations import UNITS_NS, duration_ns
+from coord.text.durations import UNITS_NS, duration_ns
 
 _MS_NS: Final = UNITS_NS["ms"]
 

@@ -24,9 +24,7 @@ from coord.config.addresses import (
 )
 from coord.config.options import Option, option, optional_list, optional_path, options_in, switch
 from coord.config.quantities import duration_text
-from coord.helpers.host_files import HostFiles
-from coord.helpers.member_name import member_name
-from coord.helpers.sizes import size_text
+from coord.files.host_files import HostFiles
 from coord.limits import (
     BACKUP_INTERVAL_S_DEFAULT,
     BACKUPS_KEPT_DEFAULT,
@@ -43,6 +41,8 @@ from coord.limits import (
     TOKEN_TTL_S_DEFAULT,
     WATCH_PROGRESS_INTERVAL_S_DEFAULT,
 )
+from coord.text.member_name import member_name
+from coord.text.sizes import size_text
 
 CLIENT_URL_DEFAULT: Final = Url("127.0.0.1", 7379)
 PEER_URL_DEFAULT: Final = Url("127.0.0.1", 7380)

@@ -10,7 +10,7 @@ from attrs import define, field
 from coord.codec import NULL
 from coord.mvcc.backend import Position
 from coord.mvcc.index.key_index import unpack_state
-from coord.mvcc.sessions.owners import Deletion
+from coord.mvcc.leases.owners import Deletion
 from coord.protocol.entries import HashRequest
 from coord.types import EventType
 

@@ -19,8 +19,8 @@ from coord.codec import encode
 from coord.mvcc.auth.rows import StoredAuth
 from coord.mvcc.auth.store import AuthStore
 from coord.mvcc.cluster import ClusterState
+from coord.mvcc.leases.table import LeaseTable, LockNote
 from coord.mvcc.quotas import Quotas
-from coord.mvcc.sessions.leases import LeaseTable, LockNote
 from coord.mvcc.slicing import SliceBudget, Steps
 from coord.mvcc.writes.exactly_once import ClientTable
 from coord.types import Holder

@@ -14,7 +14,7 @@ A part that also has a Trio task, to wait for a timer or the network, is an acto
 - The watch broadcaster (`watches/watch_broadcaster.py`) owns all watches, and sends them their events.
 """
 
-from coord.helpers.windows import refuse_windows
+from coord.system.windows import refuse_windows
 
 # Refuse Windows here with a clear error. A simulated node would otherwise fail obscurely at some later import.
 refuse_windows()

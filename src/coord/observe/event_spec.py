@@ -8,8 +8,8 @@ from typing import Any, Final
 
 from attrs import frozen
 
-from coord.helpers.printable import printable
-from coord.helpers.redaction import redact
+from coord.text.printable import printable
+from coord.text.redaction import redact
 
 LIMITED_PER_S: Final = 10
 """A rate-limited event is written to the log at most this many times per second."""

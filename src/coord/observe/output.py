@@ -11,9 +11,9 @@ from contextlib import suppress
 from queue import Empty, SimpleQueue
 from typing import Final, Protocol
 
-from coord.helpers.linux_calls import write_without_waiting
 from coord.limits import STDERR_BACKLOG_BYTES_MAX
 from coord.observe.stalls import disk_wait
+from coord.system.linux_calls import write_without_waiting
 
 _CHUNK_BYTES: Final = 4096
 """A pipe that polls as writable accepts this many bytes without blocking (PIPE_BUF)."""

@@ -7,7 +7,7 @@ import socket
 from collections.abc import MutableMapping
 from typing import Final
 
-from coord.helpers.redaction import redact
+from coord.text.redaction import redact
 
 _TRY_S_MAX: Final = 300
 """The timeout extension that a waiting node requests from systemd before each attempt to start. One attempt takes a few

@@ -1,6 +1,6 @@
 """Constants for marker keys, which declare that a name is a queue or a job. Both clients and nodes use them.
 
-`client/layout/catalog.py` has the rules for these keys.
+`client/work_keys/catalog.py` has the rules for these keys.
 """
 
 from __future__ import annotations

@@ -20,12 +20,12 @@ from crc32c import crc32c
 from coord.codec import decode, encode
 from coord.disk import Disk, Lock, remove_if_there
 from coord.errors import DamageError, DataDirError, DataDirSettingError, DecodeError, DiskFullError, NodeError
-from coord.helpers.shell import for_shell
 from coord.observe.stalls import disk_wait
 from coord.protocol.features import NAMED_RELEASE, NEWEST, RELEASES, why_unreadable
 from coord.remedies import Remedy, advice, joined
 from coord.store.lineage import LINEAGE_FORMAT, Lineage
 from coord.store.peer_history import HISTORY_FORMAT, PeerHistory
+from coord.text.shell import for_shell
 from coord.wal.recovery import clear, is_unused, read_log
 
 IDENTITY_FORMAT: Final = 3

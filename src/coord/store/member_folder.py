@@ -16,7 +16,7 @@ from typing import Final
 from coord.config.etcd.data_directory import GUARD_NAME, MEMBER_DATA
 from coord.disk import Disk
 from coord.errors import NodeError
-from coord.helpers.ownership import ROOT
+from coord.files.ownership import ROOT
 from coord.store.data_directory import (
     EVENTS_NAME,
     IDENTITY_NAME,

@@ -23,7 +23,7 @@ from typing import Any, TypeVar
 import trio
 import trio.testing
 
-from coord.runtime.current import current_loop
+from coord.loops.current import current_loop
 
 Result = TypeVar("Result")
 

@@ -25,7 +25,7 @@ from coord.client.sync.driver import BlockingDriver, is_importing
 from coord.client.sync.portal import Portal
 from coord.client.sync.watch import BlockingWatch
 from coord.errors import ConnectionFailed
-from coord.runtime.on_threads.scheduler import Scheduler
+from coord.loops.on_threads.scheduler import Scheduler
 from coord.testing.redirect import Redirect, existing, pause_views
 
 Patch = Callable[[type, str, object], None]

@@ -21,9 +21,9 @@ from typing import Final
 
 from coord.client.sync.client import connect_sync
 from coord.errors import NotFound
-from coord.helpers.libraries import MissingLibraryError, installation_advice
-from coord.helpers.windows import refuse_windows
-from coord.runtime import real_time
+from coord.system import real_time
+from coord.system.libraries import MissingLibraryError, installation_advice
+from coord.system.windows import refuse_windows
 
 _URL: Final = "http://127.0.0.1:0"
 _POLL_S: Final = 0.01

@@ -7,8 +7,8 @@ from collections.abc import Callable
 from enum import Enum
 from typing import Final
 
-from coord.runtime.current import current_loop
-from coord.runtime.loop import Loop
+from coord.loops.current import current_loop
+from coord.loops.loop import Loop
 from coord.transport.link import (
     CLOSE_ABNORMAL,
     CLOSE_NORMAL,

@@ -21,7 +21,7 @@ from coord.client.recipes.views.cache.sync import BlockingInformer
 from coord.client.recipes.workers.queue.state import QueueState, state_of
 from coord.client.sync import threads
 from coord.client.sync.driver import BlockingDriver
-from coord.runtime import forks
+from coord.system import forks
 
 Kind = TypeVar("Kind")
 _REPLACED: Final = "rotation", "tls", "credentials", "profile", "namespace", "counters", "core", "is_closed", "_portal"

@@ -12,8 +12,8 @@ from ipaddress import IPv4Address, IPv6Address, ip_address
 from typing import Final
 from urllib.parse import urlsplit
 
+from coord.text.quoting import quote
 from coord.tools.errors import CommandError, bad_arguments
-from coord.tools.quoting import quote
 
 Host = str | IPv4Address | IPv6Address
 

@@ -21,7 +21,7 @@ from coord.config import ServeConfig
 from coord.config.etcd.data_directory import MEMBER_DATA
 from coord.disk import ReadOnlyDisk
 from coord.errors import NodeError
-from coord.helpers.atomic_file import write_atomically
+from coord.files.atomic_file import write_atomically
 from coord.store.data_directory import LEFT_NAME, LINEAGE_NAME, read_lineage
 from coord.store.member_folder import data_path
 from coord.store.offline.policy import Policy

@@ -11,8 +11,8 @@ from pathlib import Path
 from typing import Any
 
 from coord.client.connection.profile import render_value
-from coord.helpers.atomic_file import write_atomically
-from coord.helpers.text_file import decode_text
+from coord.files.atomic_file import write_atomically
+from coord.files.text_file import decode_text
 
 
 def update_profile(path: Path, values: Mapping[str, str | Sequence[str]]) -> None:

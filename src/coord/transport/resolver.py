@@ -8,8 +8,8 @@ import socket
 import sys
 from typing import Any, Final
 
-from coord.helpers.windows import IS_WINDOWS
-from coord.runtime import forks
+from coord.system import forks
+from coord.system.windows import IS_WINDOWS
 
 Address = tuple[Any, ...]
 Addresses = list[Address]

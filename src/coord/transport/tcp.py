@@ -10,10 +10,10 @@ import sys
 from collections.abc import Awaitable, Callable
 from typing import Final
 
-from coord.helpers.windows import IS_WINDOWS
 from coord.limits import HTTP_HEAD_BYTES_MAX
-from coord.runtime.current import current_loop
-from coord.runtime.loop import Event
+from coord.loops.current import current_loop
+from coord.loops.loop import Event
+from coord.system.windows import IS_WINDOWS
 from coord.transport.resolver import DESCRIPTORS, Address, Addresses, Lookup, address_of, look_up
 
 Resolver = Callable[[str, int], Awaitable[Addresses]]

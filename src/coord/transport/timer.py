@@ -10,8 +10,8 @@ import math
 from typing import Final, Protocol
 from weakref import WeakKeyDictionary, ref
 
-from coord.runtime.current import current_loop
-from coord.runtime.loop import Loop
+from coord.loops.current import current_loop
+from coord.loops.loop import Loop
 
 TICK_S: Final = 0.5
 """The interval between timer ticks. It is half of the shortest timeout that a link uses."""

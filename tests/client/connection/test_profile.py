@@ -99,7 +99,7 @@ def test_the_hosts_profile_is_only_for_commands_and_its_own_cluster(
 def test_an_inline_key_works_without_memory_files_and_is_never_shown(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("coord.helpers.linux_calls._IS_LINUX", False)
+    monkeypatch.setattr("coord.system.linux_calls._IS_LINUX", False)
     files = Files(tmp_path)
     cert = files.issue("a", "a")[0].read_text()
     key = files.issue("b", "b")[1].read_text()

@@ -29,7 +29,7 @@ from coord.errors import (
 from coord.limits import CLIENT_WINDOW
 from coord.protocol.ops import Op
 from coord.protocol.write_batches import registers
-from coord.runtime import forks
+from coord.system import forks
 from tests.client.fake_node import FakeNode
 from tests.client.threaded_fakes import listening
 from tests.client.trio_fakes import Network, a_client, run, run_until_idle

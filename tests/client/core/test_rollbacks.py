@@ -192,7 +192,7 @@ def test_a_restored_cluster_with_lower_revisions_is_not_taken_for_a_rollback_too
 
 
 def test_a_command_and_a_script_without_logging_show_the_warning(monkeypatch, capsys):
-    monkeypatch.setattr("coord.client.program.log._is_set_up", lambda: False)
+    monkeypatch.setattr("coord.client.log._is_set_up", lambda: False)
     Rig().answer(PUT, 66)
     assert "has gone back to an earlier state" in capsys.readouterr().err
 

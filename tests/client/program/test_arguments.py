@@ -12,7 +12,7 @@ import pytest
 import trio
 
 import coord
-from coord.client.program.arguments import checked
+from coord.client.arguments import checked
 
 RIGHT: dict[str, Any] = {
     "Key": "k",

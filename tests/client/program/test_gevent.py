@@ -16,7 +16,7 @@ import greenlet
 import pytest
 import trustme
 
-from coord.runtime.current import current_loop, serving
+from coord.loops.current import current_loop, serving
 from tests.cli.runners import node
 
 pytestmark = pytest.mark.slow

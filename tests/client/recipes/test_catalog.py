@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 import trio
 
-from coord.client.layout.job_status import JobStatus
-from coord.client.layout.records import Due, RunRecord
+from coord.client.work_keys.job_status import JobStatus
+from coord.client.work_keys.records import Due, RunRecord
 from tests.client.recipes.async_rig import run_scenario
 
 

@@ -10,7 +10,7 @@ import pytest
 
 from coord.errors import PermissionDenied
 from coord.mvcc.auth.store import AuthStore
-from coord.mvcc.sessions.leases import LeaseTable
+from coord.mvcc.leases.table import LeaseTable
 from coord.mvcc.slicing import run
 from coord.protocol.ops import Op
 from simulators.stores.memory_backend import MemoryBackend

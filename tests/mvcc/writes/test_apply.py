@@ -13,8 +13,8 @@ from coord.errors import DiskError, NodeError
 from coord.limits import CBOR_SCAN_FROM_BYTES
 from coord.mvcc.backend import Table
 from coord.mvcc.index.key_index import KeyIndex
+from coord.mvcc.leases.table import LeaseTable
 from coord.mvcc.machine import StateMachine
-from coord.mvcc.sessions.leases import LeaseTable
 from coord.mvcc.writes import writer
 from coord.mvcc.writes.apply import WriteApplier
 from coord.mvcc.writes.writer import Writer

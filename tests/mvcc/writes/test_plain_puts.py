@@ -16,7 +16,7 @@ from coord.errors import ApiError, DecodeError
 from coord.limits import ANSWER_BYTES_KEPT
 from coord.mvcc.apply_result import ApplyResult
 from coord.mvcc.index.key_index import KeyIndex
-from coord.mvcc.sessions.leases import LeaseTable
+from coord.mvcc.leases.table import LeaseTable
 from coord.protocol.entries import NOTHING, Frame, WritesHeader, encode_writes
 from coord.protocol.ops import AlarmAction, Op
 from coord.protocol.write_batches import check_body, encode_body, writes_of

@@ -11,8 +11,8 @@ import trio
 from attrs import define, field
 from trio.testing import wait_all_tasks_blocked
 
+from coord.loops.poller import current_poller
 from coord.node.core.loop import Loop
-from coord.runtime.poller import current_poller
 
 
 @define(eq=False)

@@ -13,8 +13,8 @@ import trio
 
 from coord.disk import RealDisk, note_write_ended, write_zeros
 from coord.limits import MIB
+from coord.loops.poller import current_poller
 from coord.node.storage.worker import ThreadWorker, run_on_worker
-from coord.runtime.poller import current_poller
 from coord.store.lmdb.engine import open_engine
 
 

@@ -16,11 +16,11 @@ from coord.codec import decode, encode
 from coord.config import Url
 from coord.errors import ConfigError, no_leader
 from coord.limits import EMPTY_FRAGMENTS_SPARE, SEND_BUFFER_HIGH_BYTES
+from coord.loops.poller import Poller
 from coord.observe.log import RecordingLog
 from coord.observe.metrics import Metrics
 from coord.protocol.client_protocol import hello
 from coord.protocol.ops import Method
-from coord.runtime.poller import Poller
 from coord.server.clients.client_listener import ClientListener
 from coord.transport.link import Link, LinkClosed, LinkFailed
 from tests.server.fake_node import FakeNode, connected_clients, get, put

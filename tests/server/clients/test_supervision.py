@@ -10,7 +10,7 @@ import trio
 
 from coord.errors import DiskError
 from coord.etcd.connection import JsonConnection
-from coord.runtime.shared_tasks import supervise
+from coord.loops.shared_tasks import supervise
 from tests.etcd.rig import posted
 from tests.server.clients.test_client_listener import served, works
 

@@ -15,7 +15,7 @@ import trustme
 from coord.cli.commands.nodes.serve import make_certificate
 from coord.config import load
 from coord.errors import ConfigError
-from coord.helpers.host_files import HostFiles
+from coord.files.host_files import HostFiles
 from coord.protocol.ca_state import parse_ca_state
 from coord.server.tls.self_signed import SelfSignedCertificate
 from coord.tools.certs import cluster_ca

@@ -30,7 +30,7 @@ class Owners:
     descriptors: list[int] = field(factory=list)
 
     def become_root(self) -> None:
-        self.monkeypatch.setattr("coord.helpers.ownership._WARNED", set())
+        self.monkeypatch.setattr("coord.files.ownership._WARNED", set())
         self.monkeypatch.setattr(os, "geteuid", lambda: 0)
         self.monkeypatch.setattr(os, "chown", self._chown)
         self.monkeypatch.setattr(Path, "stat", lambda path, **options: self._status_of(path, **options))

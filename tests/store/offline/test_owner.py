@@ -94,7 +94,7 @@ def test_restore(
 ) -> None:
     file, _ = make_snapshot(tmp_path)
     if not has_memfd:
-        monkeypatch.setattr("coord.helpers.linux_calls._IS_LINUX", False)
+        monkeypatch.setattr("coord.system.linux_calls._IS_LINUX", False)
     (tmp_path / "new").mkdir()
     seen = watch(tmp_path / "new")
     restored(file, tmp_path / "new")
@@ -140,7 +140,7 @@ def test_what_was_there_before_stays_roots(tmp_path: Path, watch: Callable[[Path
 def test_a_table_of_readers_on_the_disk_is_given_away_before_lmdb_opens_it(
     tmp_path: Path, watch: Callable[[Path], list[set[str]]], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("coord.helpers.linux_calls._IS_LINUX", False)
+    monkeypatch.setattr("coord.system.linux_calls._IS_LINUX", False)
     watch(tmp_path)
     with creating_for_owner(tmp_path), with_private_table(tmp_path / "data.new") as path:
         assert Path(f"{path}-lock").stat().st_uid == NODE_USER

@@ -9,8 +9,8 @@ from coord.client.admin import incidents
 from coord.client.admin.authors import Author
 from coord.client.admin.locks import LeaseStatus
 from coord.client.admin.writes import Write, WrittenKey
-from coord.client.layout.job_status import JobStatus
 from coord.client.responses import Header
+from coord.client.work_keys.job_status import JobStatus
 from coord.observe.explain.event import show_time
 from coord.observe.explain.explainer import Explainer
 from coord.observe.explain.incident import Incident

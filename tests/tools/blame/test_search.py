@@ -7,8 +7,8 @@ import pytest
 import trio
 
 from coord import op
-from coord.client.layout.records import Due
 from coord.client.recipes.runner.aio import run
+from coord.client.work_keys.records import Due
 from coord.errors import PermissionDenied
 from coord.tools.blame.search import Search, Subject
 from coord.tools.blame.sentences import Wording

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from coord.client.layout.catalog import Catalog
+from coord.client.work_keys.catalog import Catalog
 from coord.errors import DeadlineExceeded, PermissionDenied, ResourceExhausted
 from coord.tools.importer import keys as importer
 from coord.tools.importer.lookup import read_keys

@@ -11,7 +11,7 @@ from attrs import evolve
 from coord.cli.output.printer import EndpointHash, EndpointStatus, Report, WatchEvents, text_lines
 from coord.cli.output.rows import go_bool, took
 from coord.client import responses as r
-from coord.tools.quoting import quote
+from coord.text.quoting import quote
 from coord.types import KeyValue, LeaseId
 
 

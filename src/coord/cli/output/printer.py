@@ -6,7 +6,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
 from coord.client import responses as r
-from coord.helpers.printable import printable
+from coord.text.printable import printable
 from coord.types import LeaseId
 
 if TYPE_CHECKING:

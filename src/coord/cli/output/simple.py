@@ -21,9 +21,9 @@ from coord.cli.output.printer import (
 )
 from coord.cli.output.table import align
 from coord.client import responses as r
-from coord.helpers.printable import printable
-from coord.helpers.shell import for_shell
-from coord.tools.quoting import quote
+from coord.text.printable import printable
+from coord.text.quoting import quote
+from coord.text.shell import for_shell
 from coord.types import KeyValue, LeaseId, PermissionType, prefix_end
 
 if TYPE_CHECKING:

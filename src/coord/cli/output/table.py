@@ -11,7 +11,7 @@ from typing import Final
 from coord.cli.output import rows
 from coord.cli.output.printer import EndpointHash, EndpointStatus, Report, ServiceUpdate, text_lines
 from coord.client import responses as r
-from coord.helpers.printable import pad, printable, width_of
+from coord.text.printable import pad, printable, width_of
 
 _WRAP_CHARS: Final = 30
 _PADDED_COLUMNS_MAX: Final = 120

@@ -20,8 +20,8 @@ from coord.client.admin.locks import LocksResponse, LockStatus
 from coord.client.admin.overview import OverviewResponse
 from coord.client.admin.quotas import QuotaListResponse
 from coord.client.admin.user_limits import LimitUseResponse
-from coord.helpers.moments import rfc3339, short_time
-from coord.helpers.printable import printable, width_of
+from coord.text.moments import rfc3339, short_time
+from coord.text.printable import printable, width_of
 
 T = TypeVar("T")
 Line = tuple[str, str]

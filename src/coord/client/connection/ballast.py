@@ -14,8 +14,8 @@ from typing import Final
 from attrs import define
 
 from coord.errors import ProtocolViolation
+from coord.loops.loop import Nursery
 from coord.protocol import client_protocol as protocol
-from coord.runtime.loop import Nursery
 from coord.transport.link import Link, LinkClosed
 
 BALLAST_MAX: Final = 3

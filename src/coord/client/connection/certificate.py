@@ -6,9 +6,9 @@ from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 
-from coord.client.program.log import LOG
-from coord.runtime import real_time
-from coord.runtime.loop import Loop
+from coord.client.log import LOG
+from coord.loops.loop import Loop
+from coord.system import real_time
 from coord.transport.tls.context import Tls, read_pem
 from coord.transport.tls.der import blocks
 from coord.transport.tls.expiry import DAY_S, Expiry, expiry_of

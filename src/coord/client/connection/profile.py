@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Final
 from attrs import evolve, field, frozen
 
 from coord.client.connection.endpoints import parse_endpoints
-from coord.helpers.redaction import PROFILE_START, hide_login, redact, redacted_repr, refuse_secret
+from coord.text.redaction import PROFILE_START, hide_login, redact, redacted_repr, refuse_secret
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -98,7 +98,7 @@ def read_profile(path: str | os.PathLike[str]) -> Profile:
     """Read a profile. Raises `ValueError`, which names the file and the problem, but never includes a secret."""
     from pathlib import Path  # imported late, so that commands without a profile start faster
 
-    from coord.helpers.text_file import decode_text, parse_toml
+    from coord.files.text_file import decode_text, parse_toml
 
     refuse_secret("the path of the profile", os.fsdecode(path))
     try:
@@ -121,7 +121,7 @@ def read_profile(path: str | os.PathLike[str]) -> Profile:
         if texts[key] and _PEM_MARK not in texts[key]:
             texts[key] = str(file.parent / texts[key])
     if members_file := texts.pop("members-file"):
-        from coord.helpers.members_file import read_members
+        from coord.files.members_file import read_members
 
         # Add the client URLs from the member list that the local node keeps in a file. Ignore that file if it is
         # unreadable, so that the profile still works when it is copied to another host.
@@ -152,7 +152,7 @@ def _texts_of_host(members_file: Path, *, has_certificate: bool) -> dict[str, st
     Returns them as PEM texts by profile setting, without those that are unreadable. They override the copies in the
     profile, which may be outdated.
     """
-    from coord.helpers.host_files import HostFiles
+    from coord.files.host_files import HostFiles
 
     host = HostFiles(members_file)
     found = {}

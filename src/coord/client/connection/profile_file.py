@@ -14,7 +14,7 @@ from coord.client.connection.endpoints import Endpoint, parse_endpoints
 from coord.client.connection.profile import VARIABLE, Profile, check_namespace, read_profile
 from coord.client.core.credentials import Credentials
 from coord.client.core.known_endpoints import KnownEndpoints
-from coord.client.program.log import LOG
+from coord.client.log import LOG
 
 if TYPE_CHECKING:
     from coord.transport.tls.context import ReloadingContext, Tls

@@ -9,7 +9,7 @@ from typing import Final
 from coord import errors
 from coord.client.core.client_core import ClientCore
 from coord.client.core.retry import is_at_limit, is_full, is_outage
-from coord.client.program.log import LOG
+from coord.client.log import LOG
 from coord.client.requests import Request
 from coord.client.steps import Answer, Pause, Steps, call
 from coord.limits import USER_WAIT_S_MAX

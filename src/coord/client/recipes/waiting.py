@@ -22,7 +22,7 @@ from coord.client.driver import Driver
 from coord.client.recipes.runner.aio import run
 from coord.client.steps import RETRY_S, Outcome, Steps
 from coord.errors import CoordError
-from coord.runtime.loop import Event
+from coord.loops.loop import Event
 
 REFUSED_S: Final = 1.2
 """A single try fails after this many seconds if connecting has failed for every endpoint. The delay gives a restarting

@@ -28,14 +28,14 @@ from coord.client.core.namespace import Namespace
 from coord.client.core.retry import unreachable
 from coord.client.driver import CLEANUP_TIMEOUT_S_MIN, Driver
 from coord.client.fence import Fence, guard_of
-from coord.client.program.lazy import load_all
-from coord.client.program.misuse import Unpicklable
+from coord.client.lazy import load_all
+from coord.client.misuse import Unpicklable
 from coord.client.requests import Answer, Request, lease_revoke
 from coord.client.sync import threads
 from coord.client.sync.portal import Portal
 from coord.errors import ClientClosed, CoordError
 from coord.protocol.client_protocol import bad_timeout
-from coord.runtime import forks, real_time
+from coord.system import forks, real_time
 
 if TYPE_CHECKING:
     from coord.transport.tls.context import Tls

@@ -27,12 +27,12 @@ from coord.client.driver import Driver
 from coord.client.fence import Guard
 from coord.client.sync import threads
 from coord.errors import ClientClosed, ClosedBeforeAnswer
+from coord.loops.current import current_loop, from_any_thread, serving
+from coord.loops.on_threads.loop import loop_of
+from coord.loops.on_threads.scheduler import Scheduler, Task
+from coord.loops.on_threads.scopes import Nursery, Scope
 from coord.protocol.client_protocol import milliseconds
-from coord.runtime.current import current_loop, from_any_thread, serving
-from coord.runtime.on_threads.loop import loop_of
-from coord.runtime.on_threads.scheduler import Scheduler, Task
-from coord.runtime.on_threads.scopes import Nursery, Scope
-from coord.runtime.running_threads import await_threads
+from coord.system.running_threads import await_threads
 
 Outcome = TypeVar("Outcome")
 POLL_S: Final = 1.0

@@ -15,7 +15,7 @@ from contextlib import suppress
 from contextvars import ContextVar
 from typing import Any, Final, cast
 
-from coord.runtime import forks, real_time
+from coord.system import forks, real_time
 
 _context: ContextVar[object] = ContextVar("context")
 _START_S_MAX: Final = 5.0

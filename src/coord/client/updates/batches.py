@@ -14,12 +14,12 @@ from attrs import define, field
 
 from coord.client.core.retry import attempt_timeout_s, closed_before_answer, timed_out
 from coord.client.driver import Driver
-from coord.client.program.log import LOG
+from coord.client.log import LOG
 from coord.client.requests import Answer, Request, range_
 from coord.client.updates.aio import call_time, rounded, too_late
 from coord.client.updates.turns import Seen, Turn
 from coord.errors import ClientClosed, OutcomeUnknown
-from coord.runtime.loop import Event, Scope
+from coord.loops.loop import Event, Scope
 
 READ_EVERY: Final = 8
 """Every so many turns, a compare-and-set starts from a read, although the client knows what it wrote last.

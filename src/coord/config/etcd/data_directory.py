@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Final
 
 from coord.config.serve import ServeConfig
-from coord.helpers.shell import for_shell
+from coord.text.shell import for_shell
 
 MEMBER_DATA: Final = Path("member", "coord")
 """The subfolder in which `coord etcd` keeps its data in a new data directory. See `store/member_folder.py`."""

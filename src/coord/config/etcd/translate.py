@@ -16,9 +16,9 @@ from coord.config.etcd.sources import OWN_OPTIONS, Given, gather
 from coord.config.load import Setting, config_of, unrecognized_variables
 from coord.config.serve import ServeConfig
 from coord.errors import ConfigError
-from coord.helpers.printable import join_lines
-from coord.helpers.sizes import size_bytes
 from coord.limits import MAX_REQUEST_BYTES_MAX
+from coord.text.printable import join_lines
+from coord.text.sizes import size_bytes
 
 DEFAULTS: Final = {
     "name": "default",

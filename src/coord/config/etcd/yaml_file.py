@@ -9,8 +9,8 @@ from decimal import Decimal
 from typing import Any, Final
 
 from coord.config.etcd.flags import DURATIONS, EXPERIMENTAL, NAMES
-from coord.helpers.redaction import HIDDEN
-from coord.helpers.text_file import typography_hint
+from coord.files.text_file import typography_hint
+from coord.text.redaction import HIDDEN
 
 _SECTIONS: Final = {
     "client-transport-security": "",

@@ -13,7 +13,7 @@ from typing import Any, Final
 from attrs import define, field
 
 from coord.limits import LEASES_CACHED_MAX
-from coord.mvcc.sessions.leases import NEVER, LeaseTable, LeaseVersion
+from coord.mvcc.leases.table import NEVER, LeaseTable, LeaseVersion
 from coord.mvcc.slicing import SliceBudget, Steps
 from coord.protocol.intervals import FROM_KEY, Interval, IntervalSet
 from coord.protocol.ops import Method, Op

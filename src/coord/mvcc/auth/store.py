@@ -45,7 +45,7 @@ from coord.mvcc.auth.rows import (
     user_row,
 )
 from coord.mvcc.backend import Backend, Table
-from coord.mvcc.sessions.leases import LeaseTable
+from coord.mvcc.leases.table import LeaseTable
 from coord.mvcc.slicing import SliceBudget, Steps, run, slice_keys
 from coord.protocol.intervals import IntervalSet, interval
 from coord.protocol.ops import Method, OldPassword, Op

@@ -9,7 +9,7 @@ from coord.codec import decode_trusted, head_at, uint
 from coord.mvcc.apply_result import RawEvent
 from coord.mvcc.backend import Backend, Position
 from coord.mvcc.index.key_index import MOD, KeyIndex, State
-from coord.mvcc.sessions.leases import LeaseTable
+from coord.mvcc.leases.table import LeaseTable
 from coord.mvcc.slicing import Steps
 from coord.types import EventType
 

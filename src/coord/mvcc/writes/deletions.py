@@ -11,8 +11,8 @@ from typing import Final
 
 from coord.limits import DELETED_OWNERS_EXAMINED, LARGE_DELETE_KEYS
 from coord.mvcc.index.key_index import CREATE, LEASE, unpack_state
-from coord.mvcc.sessions.leases import LeaseTable, LockNote
-from coord.mvcc.sessions.owners import Deletion, Victim, owned_by
+from coord.mvcc.leases.owners import Deletion, Victim, owned_by
+from coord.mvcc.leases.table import LeaseTable, LockNote
 from coord.mvcc.slicing import Steps
 from coord.mvcc.writes.writer import Writer
 from coord.protocol.ops import Op

@@ -23,7 +23,7 @@ from coord.mvcc.auth.store import AuthStore
 from coord.mvcc.backend import Backend, Table
 from coord.mvcc.cluster import ID_KEY
 from coord.mvcc.index.key_index import LEASE, KeyIndex
-from coord.mvcc.sessions.leases import LeaseTable
+from coord.mvcc.leases.table import LeaseTable
 from coord.mvcc.slicing import SliceBudget, Steps, run
 from coord.protocol.features import IMPORTS, SPARED_LEASES
 from coord.protocol.ops import Op

@@ -12,8 +12,8 @@ from coord.mvcc.apply_result import Changes, PutRun
 from coord.mvcc.backend import Backend, Position
 from coord.mvcc.cluster import ClusterState
 from coord.mvcc.index.key_index import LEASE, MOD, KeyIndex, State, size_of, unpack_state
+from coord.mvcc.leases.table import LeaseTable
 from coord.mvcc.records import VALUE, decode_record, encode_record, encode_tombstone
-from coord.mvcc.sessions.leases import LeaseTable
 from coord.mvcc.slicing import SliceBudget, Steps
 from coord.protocol.features import KEPT_LEASES
 from coord.protocol.intervals import Interval, interval

@@ -16,8 +16,8 @@ from attrs import define
 
 from coord.limits import EXPIRY_LOCKS_EXAMINED
 from coord.mvcc.index.key_index import CREATE
+from coord.mvcc.leases.owners import owned_by
 from coord.mvcc.machine import StateMachine
-from coord.mvcc.sessions.owners import owned_by
 from coord.node.clients.connected import users_of
 from coord.node.core.line_rates import LineRates
 from coord.node.core.ports import ConnectedClient, Log

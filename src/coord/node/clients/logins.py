@@ -21,7 +21,6 @@ from attrs import define, evolve, field
 from coord import errors
 from coord.codec import encode
 from coord.errors import ApiError, FailedPrecondition, InvalidArgument, ResourceExhausted
-from coord.helpers.redaction import HIDDEN
 from coord.limits import (
     LOGIN_FAILURES_KEPT,
     LOGIN_PASSWORD_LENGTH_MAX,
@@ -44,6 +43,7 @@ from coord.node.watches.watcher import Watch
 from coord.protocol.id_run import Ids
 from coord.protocol.ops import Method, Op, Resolved
 from coord.protocol.passwords import DUMMY_HASH, SALT_BYTES, hash_password, is_password
+from coord.text.redaction import HIDDEN
 
 FREE_FAILURES: Final = 5
 """After this many wrong passwords in a row for one user from one address, further attempts are subject to a backoff."""

@@ -17,7 +17,7 @@ from collections.abc import Callable, Sequence
 
 import trio
 
-from coord.runtime.poller import Poller, existing_poller
+from coord.loops.poller import Poller, existing_poller
 
 _POLL_S = 0.005
 """How long `Loop.poll` sleeps. Only a shutdown polls, and a short interval keeps the shutdown quick."""

@@ -10,7 +10,7 @@ from __future__ import annotations
 from attrs import evolve
 
 from coord.limits import LOCK_CONTENDERS_MAX
-from coord.mvcc.sessions.locks import LockQueue
+from coord.mvcc.locks.holders import LockQueue
 from coord.protocol.locks import SIDES
 
 

@@ -23,10 +23,10 @@ from coord.limits import (
     EXPIRY_LOCKS_EXAMINED,
 )
 from coord.mvcc.index.key_index import CREATE
+from coord.mvcc.leases.owners import owned_by
+from coord.mvcc.locks.holders import LockId, LockQueue, Locks
+from coord.mvcc.locks.lock_rules import is_of_etcd_client, obstacles
 from coord.mvcc.machine import StateMachine
-from coord.mvcc.sessions.lock_rules import is_of_etcd_client, obstacles
-from coord.mvcc.sessions.locks import LockId, LockQueue, Locks
-from coord.mvcc.sessions.owners import owned_by
 from coord.mvcc.slicing import SliceBudget, run, slice_keys
 from coord.node.core.line_rates import LineRates
 from coord.node.core.permits import as_granted

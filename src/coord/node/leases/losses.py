@@ -7,8 +7,8 @@ from typing import Any
 
 from attrs import define, field
 
-from coord.mvcc.sessions.locks import INSTANCES
-from coord.mvcc.sessions.owners import OwnedName
+from coord.mvcc.leases.owners import OwnedName
+from coord.mvcc.locks.holders import INSTANCES
 from coord.observe.event_spec import KEY_BYTES_SHOWN, LIST_ITEMS_SHOWN
 from coord.observe.lock_names import title_of
 

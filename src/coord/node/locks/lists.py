@@ -17,10 +17,10 @@ from coord.limits import (
     LOCKS_LISTED_MAX,
 )
 from coord.mvcc.index.key_index import LEASE
+from coord.mvcc.locks.holders import INSTANCES, Contender, LockQueue
+from coord.mvcc.locks.lock_rules import is_of_etcd_client, obstacles
 from coord.mvcc.machine import StateMachine
 from coord.mvcc.records import VALUE, decode_record
-from coord.mvcc.sessions.lock_rules import is_of_etcd_client, obstacles
-from coord.mvcc.sessions.locks import INSTANCES, Contender, LockQueue
 from coord.mvcc.slicing import SliceBudget, Steps, slice_keys
 from coord.node.core.permits import as_granted
 from coord.node.core.request import Request

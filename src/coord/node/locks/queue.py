@@ -12,8 +12,8 @@ from typing import Final
 from attrs import define, field
 
 from coord.errors import ApiError
-from coord.mvcc.sessions.locks import Locks
-from coord.mvcc.sessions.rivals import Rivals
+from coord.mvcc.locks.holders import Locks
+from coord.mvcc.locks.rivals import Rivals
 from coord.node.core.ports import Sink
 from coord.protocol.locks import LockWait
 

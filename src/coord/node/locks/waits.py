@@ -24,7 +24,7 @@ from coord.limits import KIB, LOCK_CONTENDERS_MAX, LOCK_WAITERS_MAX, TURN_BUDGET
 from coord.mvcc.apply_result import ApplyResult, PutRun
 from coord.mvcc.index.key_index import CREATE, LEASE
 from coord.mvcc.index.watch_index import WatchIndex
-from coord.mvcc.sessions.rivals import Counted, Rivals, other_kinds, own_kind
+from coord.mvcc.locks.rivals import Counted, Rivals, other_kinds, own_kind
 from coord.mvcc.slicing import Steps, slice_keys
 from coord.node.core.context import Part
 from coord.node.core.ports import Refused, Sink

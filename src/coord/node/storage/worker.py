@@ -20,8 +20,8 @@ from typing import TypeVar
 import trio
 
 from coord.disk import watch_writes
+from coord.loops.poller import current_poller
 from coord.node.core.ports import Done, Job, Worker
-from coord.runtime.poller import current_poller
 
 CLOSE_TIMEOUT_S = 5.0
 """How long `close` waits for the thread, so that a hung disk cannot keep the process from exiting. The next start then

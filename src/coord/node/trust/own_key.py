@@ -7,13 +7,13 @@ from typing import Final
 
 from attrs import define
 
-from coord.helpers.shell import for_shell
 from coord.mvcc.auth.store import SYSTEM
 from coord.node.core.context import Part
 from coord.node.core.request import CallbackSink
 from coord.node.peers.calls import Dispatch
 from coord.protocol.features import REGISTERED_KEYS
 from coord.protocol.ops import Method
+from coord.text.shell import for_shell
 
 _RETRY_S: Final = 1.0
 _WARNING: Final = "host key"

@@ -15,11 +15,11 @@ from attrs import define, field
 from coord.limits import EXPIRY_CONTENDERS_EXAMINED, LARGE_DELETE_KEYS
 from coord.mvcc.apply_result import Note
 from coord.mvcc.index.key_index import CREATE, LEASE
+from coord.mvcc.leases.owners import Deletion, OwnedName, Victim
+from coord.mvcc.leases.table import LockNote
+from coord.mvcc.locks.holders import PARTIES
+from coord.mvcc.locks.lock_rules import is_user_agent
 from coord.mvcc.machine import StateMachine
-from coord.mvcc.sessions.leases import LockNote
-from coord.mvcc.sessions.lock_rules import is_user_agent
-from coord.mvcc.sessions.locks import PARTIES
-from coord.mvcc.sessions.owners import Deletion, OwnedName, Victim
 from coord.node.core.permits import allowed_by
 from coord.node.leases.losses import Losses
 from coord.protocol.intervals import Interval

@@ -8,9 +8,9 @@ from typing import Final
 
 from attrs import define
 
-from coord.helpers.printable import printable
 from coord.observe.events import CATALOGUE
 from coord.observe.explain.keys import readable
+from coord.text.printable import printable
 from coord.types import host_of
 
 CONDITION_ENDED: Final = "log.condition.ended"

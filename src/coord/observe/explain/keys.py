@@ -6,7 +6,7 @@ import codecs
 import re
 from typing import Final
 
-from coord.helpers.printable import printable
+from coord.text.printable import printable
 
 _CUT: Final = re.compile(r"… \(\d+ bytes\)\Z")
 _ESCAPE: Final = re.compile(rb"\\(?:x[0-9a-f]{2}|[\\'nrt])")

@@ -22,7 +22,6 @@ from attrs import define, field
 from coord.config import ServeConfig, Url
 from coord.config.addresses import parse_url
 from coord.errors import Code
-from coord.helpers.shell import for_shell
 from coord.limits import FINGERPRINT_BYTES, JOIN_FAILURE_PAUSE_S, JOIN_FAILURES_FREE, LOGIN_FAILURES_KEPT
 from coord.node.node import Node
 from coord.observe.metrics import Metrics
@@ -32,6 +31,7 @@ from coord.protocol.ops import Method, Op
 from coord.server.off_loop import off_loop
 from coord.server.own_requests import ask_own_node, reply_of_own_node
 from coord.server.tls.ca_files import read_ca_state
+from coord.text.shell import for_shell
 from coord.transport.http import HttpRequest, HttpResponse, RefusedError
 from coord.transport.tls.context import certificates_in, read_pem
 from coord.types import host_of

@@ -1,9 +1,9 @@
 """Computes the metrics about queues and jobs.
 
-The node reads their state with the client's own code in `client/layout/`, by sending requests to itself. It sends only
-a few at a time, so that other requests are served in between (S47). The results are cached, and the key index shows
-which queues and jobs have changed since. The gauges are totals without names, so the number of time series is fixed,
-and the metrics reveal no names.
+The node reads their state with the client's own code in `client/work_keys/`, by sending requests to itself. It sends
+only a few at a time, so that other requests are served in between (S47). The results are cached, and the key index
+shows which queues and jobs have changed since. The gauges are totals without names, so the number of time series is
+fixed, and the metrics reveal no names.
 """
 
 from __future__ import annotations
@@ -17,14 +17,14 @@ import trio
 from attrs import define, field
 
 from coord.client.batched_reads import together
-from coord.client.layout import catalog, records
-from coord.client.layout.catalog import Entry
-from coord.client.layout.job_status import JobStatus, status_or_error
-from coord.client.layout.queue_counts import QueueCounts, counts_at
-from coord.client.layout.queue_keys import DELAY_S_MAX, delayed_id
 from coord.client.requests import Request
 from coord.client.responses import Header
 from coord.client.steps import CallAll, CallCluster, Outcome, Reply, Steps
+from coord.client.work_keys import catalog, records
+from coord.client.work_keys.catalog import Entry
+from coord.client.work_keys.job_status import JobStatus, status_or_error
+from coord.client.work_keys.queue_counts import QueueCounts, counts_at
+from coord.client.work_keys.queue_keys import DELAY_S_MAX, delayed_id
 from coord.errors import ApiError
 from coord.node.node import Node
 from coord.observe.metrics import Metrics

@@ -13,7 +13,7 @@ import trio
 
 from coord.config import ServeConfig
 from coord.errors import ConfigError
-from coord.helpers.atomic_file import write_atomically
+from coord.files.atomic_file import write_atomically
 from coord.node.node import Node
 from coord.protocol.peer.member_keys import MemberKeys
 

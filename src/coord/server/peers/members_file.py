@@ -7,8 +7,8 @@ from typing import Final
 
 import trio
 
-from coord.helpers.atomic_file import write_atomically
-from coord.helpers.members_file import MemberUrls, render_members
+from coord.files.atomic_file import write_atomically
+from coord.files.members_file import MemberUrls, render_members
 from coord.node.node import Node
 
 _RETRY_S: Final = 60.0

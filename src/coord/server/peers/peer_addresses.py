@@ -14,7 +14,7 @@ from typing import Final
 import trio
 from attrs import define, field
 
-from coord.helpers.atomic_file import write_atomically
+from coord.files.atomic_file import write_atomically
 from coord.limits import MIB
 from coord.node.core.ports import Log
 from coord.store.data_directory import ADDRESSES_NAME

@@ -11,7 +11,7 @@ from pathlib import Path
 from coord.config import ServeConfig
 from coord.config.addresses import parse_url
 from coord.errors import ConfigError
-from coord.helpers.members_file import read_members
+from coord.files.members_file import read_members
 from coord.node.startup.flags import Flags
 
 

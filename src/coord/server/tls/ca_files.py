@@ -15,12 +15,12 @@ from attrs import define, field
 
 from coord.config import ServeConfig
 from coord.errors import ConfigError
-from coord.helpers.atomic_file import write_atomically
-from coord.helpers.host_files import HostFiles
-from coord.helpers.shell import for_shell
+from coord.files.atomic_file import write_atomically
+from coord.files.host_files import HostFiles
 from coord.protocol.ca_state import CaState, parse_ca_state
 from coord.server.off_loop import Latest
 from coord.server.tls.self_signed import SelfSignedCertificate
+from coord.text.shell import for_shell
 from coord.transport.tls.context import read_pem
 
 Result = TypeVar("Result")

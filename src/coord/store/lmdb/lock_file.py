@@ -17,9 +17,9 @@ from typing import Final
 
 from coord.disk import RealLock, create_for_owner, disk_error, open_descriptor
 from coord.errors import DataDirError
-from coord.helpers.linux_calls import memory_file
-from coord.helpers.ownership import give_to_owner
+from coord.files.ownership import give_to_owner
 from coord.reasons import Reason, ReasonCode
+from coord.system.linux_calls import memory_file
 
 TEMPORARY: Final = "data.copy"
 """The name prefix of the store's temporary files. A starting node removes all files with this prefix."""

@@ -15,7 +15,7 @@ from attrs import evolve
 
 from coord.disk import Disk, create_for_owner, creating_for_owner, remove_if_there
 from coord.errors import DataDirError
-from coord.helpers.ownership import hand_over, new_owner, node_owner
+from coord.files.ownership import hand_over, new_owner, node_owner
 from coord.protocol.entries import Member, Membership
 from coord.raft.types import HardState
 from coord.store.data_directory import (

@@ -14,8 +14,8 @@ from urllib.parse import quote, unquote
 
 from attrs import frozen
 
-from coord.helpers.printable import printable
-from coord.helpers.redaction import HIDDEN
+from coord.text.printable import printable
+from coord.text.redaction import HIDDEN
 
 _REQUEST: Final = re.compile(r"Error performing ([A-Z]+) (https?://)(?:[^/\s]*@)?([^/\s?]+)(\S*)")
 _ANSWER: Final = re.compile(r"(?s)Server returned (?:non-2xx status code: (\d{3})[^:]*|error response)(?:: (.*))?")

@@ -10,7 +10,7 @@ Only this package uses `cryptography`. That takes 0.1 s to load, so commands imp
 import sys
 from typing import Final
 
-from coord.helpers.shell import for_shell
+from coord.text.shell import for_shell
 from coord.tools.errors import CommandError
 
 _OLDEST: Final = 42

@@ -16,8 +16,8 @@ from attrs import evolve
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat, load_pem_private_key
 
-from coord.helpers.atomic_file import write_atomically
-from coord.helpers.host_files import HostFiles
+from coord.files.atomic_file import write_atomically
+from coord.files.host_files import HostFiles
 from coord.protocol.ca_state import CaState, parse_ca_state
 from coord.tools.cert_subjects import CA_DAYS, LOOPBACK_HOSTS, read_host
 from coord.tools.certs.files import pair_paths, read_ca_files, read_certificates, read_key, write_all

@@ -9,9 +9,9 @@ from typing import Final
 from cryptography import x509
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
+from coord.text.quoting import quote
 from coord.tools.certs.files import CertificateFile, is_ca
 from coord.tools.certs.issue import is_signed
-from coord.tools.quoting import quote
 
 SOON_DAYS: Final = 30
 _USES: Final = {

@@ -16,8 +16,8 @@ from cryptography import x509
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric.types import CertificateIssuerPrivateKeyTypes
 
-from coord.helpers.ownership import give_to_owner
-from coord.helpers.shell import for_shell
+from coord.files.ownership import give_to_owner
+from coord.text.shell import for_shell
 from coord.tools.cert_subjects import CA_DAYS, CERTIFICATE_DAYS, LOOPBACK_HOSTS, read_host
 from coord.tools.certs.issue import ALWAYS, KeyPair, is_signed, key_matches, make_ca, make_node
 from coord.tools.certs.verify import why_refused

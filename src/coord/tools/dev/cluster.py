@@ -20,8 +20,8 @@ from attrs import define, field
 import coord
 from coord.client.responses import StatusResponse
 from coord.errors import CoordError
-from coord.helpers.printable import printable
 from coord.protocol.entries import initial_member_id
+from coord.text.printable import printable
 from coord.tools.dev.board import Action, Board, Condition, KeyCommand, NodeState
 from coord.tools.dev.explanations import INTERVAL_S, Explanations
 from coord.tools.dev.fault_proxy import HEALTHY, HOST, LinkFault, Relay

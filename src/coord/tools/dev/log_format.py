@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from string import Formatter
 from typing import Any, Final
 
-from coord.helpers.printable import printable
+from coord.text.printable import printable
 
 COLORS: Final = ("36", "33", "35", "32", "34", "96", "93")
 """The ANSI (SGR) color codes for the nodes, one per node."""

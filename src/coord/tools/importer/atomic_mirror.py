@@ -17,8 +17,8 @@ from typing import Final
 from attrs import define, evolve, field
 
 from coord.client.core.retry import is_outage
-from coord.client.layout.catalog import Catalog
 from coord.client.sync.client import BlockingClient
+from coord.client.work_keys.catalog import Catalog
 from coord.errors import (
     ClientExpired,
     Compacted,

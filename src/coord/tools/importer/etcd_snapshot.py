@@ -6,8 +6,8 @@ from collections.abc import Callable
 from contextlib import AbstractContextManager
 from typing import BinaryIO
 
-from coord.client.layout.catalog import Catalog
 from coord.client.sync.client import BlockingClient
+from coord.client.work_keys.catalog import Catalog
 from coord.etcd.files.bolt_reader import open_bolt
 from coord.etcd.files.from_etcd import EtcdView, live_keys
 from coord.mvcc.auth.rows import StoredAuth

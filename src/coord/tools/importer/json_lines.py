@@ -14,9 +14,9 @@ from typing import Any, BinaryIO, Final
 from attrs import define, field, frozen
 
 from coord.limits import IMPORT_BYTES_MAX
+from coord.text.quoting import quote
 from coord.tools.errors import EXIT_INPUT, CommandError
 from coord.tools.importer.json_text import EXAMPLE, JsonText, too_large
-from coord.tools.quoting import quote
 
 _FIELDS: Final = ("key", "key_base64", "value", "value_base64", "lease", "create_revision", "mod_revision", "version")
 """The fields of a record that `coord export` prints."""

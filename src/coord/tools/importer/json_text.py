@@ -10,7 +10,7 @@ from typing import Any, BinaryIO, Final
 
 from attrs import Factory, define, field
 
-from coord.helpers.text_file import UTF_16, encoding_of
+from coord.files.text_file import UTF_16, encoding_of
 from coord.limits import IMPORT_BYTES_MAX, MAX_REQUEST_BYTES_MAX, MIB
 from coord.tools.errors import EXIT_INPUT, CommandError
 

@@ -7,8 +7,8 @@ from typing import Any, Final
 
 from attrs import define, field
 
-from coord.client.layout.catalog import Catalog, Entry
 from coord.client.sync.client import BlockingClient
+from coord.client.work_keys.catalog import Catalog, Entry
 from coord.limits import MIB
 from coord.protocol.locks import is_named_after
 from coord.protocol.ops import Op

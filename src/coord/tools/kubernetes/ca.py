@@ -16,7 +16,7 @@ from typing import Final
 from attrs import define, field, frozen
 
 from coord.client.connection.profile import Profile, pem_of, render_profile
-from coord.helpers.atomic_file import write_atomically
+from coord.files.atomic_file import write_atomically
 from coord.tools.certs.cluster_ca import sign_root
 from coord.tools.certs.files import read_ca_files
 from coord.tools.certs.issue import KeyPair, key_matches

@@ -16,14 +16,14 @@ from attrs import define, field, frozen
 from coord.config import ServeConfig
 from coord.disk import RealDisk
 from coord.errors import NodeError
-from coord.helpers.atomic_file import write_atomically
-from coord.helpers.shell import for_shell
+from coord.files.atomic_file import write_atomically
 from coord.observe.log import Log
 from coord.observe.metrics import Metrics
 from coord.server.off_loop import off_loop
 from coord.server.platform import Platform
 from coord.server.tls.self_signed import SelfSignedCertificate
 from coord.store.snapshot.contents import Contents
+from coord.text.shell import for_shell
 from coord.tools.errors import CommandError
 from coord.tools.kubernetes.advice import Advice
 from coord.tools.kubernetes.ca import CA_CERTIFICATE, CA_KEY, MountedCa

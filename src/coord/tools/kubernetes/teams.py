@@ -16,7 +16,7 @@ from attrs import evolve, frozen
 
 from coord.client.connection.profile import Profile, render_profile
 from coord.client.sync.client import BlockingClient
-from coord.helpers.text_file import parse_toml
+from coord.files.text_file import parse_toml
 from coord.tools.errors import EXIT_INPUT, CommandError
 from coord.tools.kubernetes.api import Api
 from coord.tools.kubernetes.release import Release

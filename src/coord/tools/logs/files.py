@@ -15,7 +15,7 @@ from itertools import chain
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, cast
 
-from coord.helpers.text_file import UTF_16, encoding_of
+from coord.files.text_file import UTF_16, encoding_of
 from coord.limits import KIB
 from coord.tools.errors import CommandError
 from coord.tools.logs.lines import START, LineReader

@@ -8,11 +8,11 @@ from attrs import frozen
 
 from coord.errors import Kind
 from coord.protocol.locks import is_named_after
+from coord.text.quoting import quote
 from coord.tools.errors import CommandError
 from coord.tools.mirror.changes import Change, Pair
 from coord.tools.mirror.engine import Mirror
 from coord.tools.mirror.json_client import Cluster, MirrorError, text
-from coord.tools.quoting import quote
 
 _NAMED_MAX = 10
 _ROUNDS = 5

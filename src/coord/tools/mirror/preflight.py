@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 from attrs import evolve
 
-from coord.helpers.shell import for_shell
+from coord.text.shell import for_shell
 from coord.tools.errors import CommandError, unprotected_copy
 from coord.tools.mirror.checkpoint import CHECKPOINTS, Checkpoint
 from coord.tools.mirror.json_client import Cluster, MirrorError, text

@@ -13,8 +13,8 @@ from typing import Final
 from attrs import define, field
 
 from coord.errors import Compacted
-from coord.helpers.shell import for_shell
 from coord.protocol.locks import is_named_after
+from coord.text.shell import for_shell
 from coord.tools.errors import CommandError
 from coord.tools.mirror.changes import Record, Tally, by_key, common_prefix
 from coord.tools.mirror.checkpoint import Checkpoint

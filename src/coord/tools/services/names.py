@@ -12,7 +12,7 @@ from attrs import define, field
 
 from coord.client.client import Client
 from coord.errors import CoordError
-from coord.tools.quoting import quote
+from coord.text.quoting import quote
 
 LIST_AGE_S: Final = 5.0
 """How long the list of services is cached. Listing is expensive, because the leader has to read all instances."""

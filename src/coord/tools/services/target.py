@@ -18,7 +18,7 @@ from typing import Final
 import trio
 from attrs import define, field
 
-from coord.helpers.atomic_file import write_atomically
+from coord.files.atomic_file import write_atomically
 from coord.tools.errors import CommandError
 from coord.tools.guardian.launcher import CommandExit
 from coord.tools.guardian.process import kill

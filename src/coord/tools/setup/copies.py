@@ -13,7 +13,7 @@ from typing import Final
 
 from coord.config import ServeConfig, Url, load, read_file
 from coord.errors import ConfigError
-from coord.helpers.shell import for_shell
+from coord.text.shell import for_shell
 from coord.tools.errors import CommandError
 from coord.tools.setup import process
 from coord.tools.setup.layout import Layout

@@ -17,8 +17,8 @@ from coord.client.sync.client import BlockingClient, connect_sync
 from coord.config import ServeConfig, Url, read_file
 from coord.disk import creating_for_owner
 from coord.errors import ConnectionFailed, CoordError
-from coord.helpers.ownership import give_to_owner
-from coord.helpers.shell import for_shell
+from coord.files.ownership import give_to_owner
+from coord.text.shell import for_shell
 from coord.tools.certs.cluster_ca import sign_root
 from coord.tools.errors import CommandError, NotYetError
 from coord.tools.setup import exchange, process

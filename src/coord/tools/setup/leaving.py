@@ -13,10 +13,10 @@ from attrs import define
 
 from coord.config import read_file
 from coord.disk import RealDisk
-from coord.helpers.atomic_file import write_atomically
-from coord.helpers.host_files import HostFiles
-from coord.helpers.shell import for_shell
+from coord.files.atomic_file import write_atomically
+from coord.files.host_files import HostFiles
 from coord.store.data_directory import IDENTITY_NAME, LEFT_NAME, LOST_AND_FOUND, NO_DATA, OWN_NAMES
+from coord.text.shell import for_shell
 from coord.tools.errors import CommandError
 from coord.tools.setup import checks
 from coord.tools.setup.host import Host, make_directory

@@ -11,7 +11,7 @@ from typing import Final
 
 from attrs import asdict, field, frozen
 
-from coord.helpers.atomic_file import write_atomically
+from coord.files.atomic_file import write_atomically
 from coord.tools.errors import CommandError
 
 LEAVE: Final = "leave"

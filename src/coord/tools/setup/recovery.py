@@ -14,7 +14,7 @@ from coord.config import Url
 from coord.config.addresses import parse_url
 from coord.disk import RealDisk
 from coord.errors import ApiError, ConnectionFailed, DeadlineExceeded, NodeError, Unavailable
-from coord.helpers.members_file import MemberUrls, read_members
+from coord.files.members_file import MemberUrls, read_members
 from coord.protocol.entries import Member
 from coord.protocol.invites import Token
 from coord.store.offline.reader import OfflineMember, open_member

@@ -17,7 +17,7 @@ from coord.config import Url
 from coord.config.addresses import parse_url
 from coord.disk import RealDisk
 from coord.errors import ApiError, ClientError, ConnectionFailed, Kind, NodeError
-from coord.helpers.members_file import read_members
+from coord.files.members_file import read_members
 from coord.protocol.entries import Member
 from coord.store.data_directory import read_data_directory
 from coord.tools.errors import CommandError, NotYetError, describe_error

@@ -15,9 +15,9 @@ from coord.client.sync.client import BlockingClient
 from coord.config import ServeConfig, Url, read_file
 from coord.config.addresses import parse_url
 from coord.errors import WAITS_FOR, ConnectionFailed, DeadlineExceeded, FailedPrecondition, OutcomeUnknown, Unavailable
-from coord.helpers.atomic_file import write_atomically
-from coord.helpers.shell import for_shell
+from coord.files.atomic_file import write_atomically
 from coord.protocol.entries import Member
+from coord.text.shell import for_shell
 from coord.tools.errors import CommandError, NotYetError
 from coord.tools.profile_file import replace_text, update_profile
 from coord.tools.setup import checks, copies, exchange

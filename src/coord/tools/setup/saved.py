@@ -10,7 +10,7 @@ from pathlib import Path
 from attrs import frozen
 
 from coord.config import ServeConfig, read_file
-from coord.helpers.host_files import HostFiles
+from coord.files.host_files import HostFiles
 from coord.protocol.ca_state import Phase, parse_ca_state
 from coord.tools.certs.files import read_ca_files
 from coord.tools.errors import CommandError

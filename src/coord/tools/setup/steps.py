@@ -16,12 +16,12 @@ from coord.client.connection.profile import render_profile
 from coord.config import ServeConfig, load, read_file
 from coord.config.addresses import parse_url
 from coord.errors import ConnectionCause, ConnectionFailed, DeadlineExceeded, Unavailable
-from coord.helpers.atomic_file import write_atomically
-from coord.helpers.members_file import MemberUrls, read_members, render_members
-from coord.helpers.shell import for_shell
+from coord.files.atomic_file import write_atomically
+from coord.files.members_file import MemberUrls, read_members, render_members
 from coord.protocol.ca_state import parse_ca_state
 from coord.protocol.invites import Token, ca_pin
 from coord.store.data_directory import IDENTITY_NAME
+from coord.text.shell import for_shell
 from coord.tools.certs.cluster_ca import new_ca, new_host_key
 from coord.tools.errors import CommandError
 from coord.tools.profile_file import update_profile, with_values

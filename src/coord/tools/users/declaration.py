@@ -13,12 +13,12 @@ from attrs import field, frozen
 
 from coord.client.connection.profile import NAMESPACE_BYTES_MAX, render_value
 from coord.errors import InvalidArgument
-from coord.helpers.sizes import size_bytes
-from coord.helpers.text_file import decode_text, parse_toml
+from coord.files.text_file import decode_text, parse_toml
 from coord.limits import MIB, QUOTA_LIMIT_MAX
 from coord.protocol.check import check_name
 from coord.protocol.passwords import check_password
 from coord.protocol.user_limits import LIMIT_MAX, NO_LIMITS, Limits
+from coord.text.sizes import size_bytes
 from coord.types import PermissionType
 
 ROOT: Final = "root"

@@ -13,9 +13,9 @@ from typing import NamedTuple
 
 from coord.client.sync.client import BlockingClient
 from coord.client.txn import interval
-from coord.helpers.sizes import size_text
 from coord.protocol.passwords import is_password
 from coord.protocol.user_limits import UNITS, Limits
+from coord.text.sizes import size_text
 from coord.tools.users.bare_prefixes import new_bare_prefixes
 from coord.tools.users.declaration import BUILTIN_ROLES, NO_QUOTA, ROOT, Declaration, User, entry_of
 from coord.tools.users.state import Permissions, State, StoredUser

@@ -13,9 +13,9 @@ from typing import Any, Final, NoReturn
 
 from attrs import define, field, frozen
 
-from coord.helpers.redaction import redacted_repr, refuse_secret
 from coord.limits import MIB
-from coord.runtime import real_time
+from coord.system import real_time
+from coord.text.redaction import redacted_repr, refuse_secret
 from coord.transport.tls.pem import pem_flaw
 from coord.transport.tls.revocation import revoked_serials
 

@@ -10,7 +10,7 @@ from pathlib import Path
 
 from attrs import field, frozen
 
-from coord.helpers.linux_calls import memory_file
+from coord.system.linux_calls import memory_file
 from coord.transport.tls.context import Tls
 
 

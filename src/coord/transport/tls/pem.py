@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from coord.helpers.text_file import UTF_16, encoding_of
+from coord.files.text_file import UTF_16, encoding_of
 
 _FLAWS: Final = (
     (

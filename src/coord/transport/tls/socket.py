@@ -9,9 +9,9 @@ from contextlib import suppress
 from typing import Any, Final
 
 from coord.errors import WANTS_CERTIFICATE, ConnectionCause
+from coord.loops.current import current_loop
 from coord.reasons import Reason, ReasonCode
-from coord.runtime import real_time
-from coord.runtime.current import current_loop
+from coord.system import real_time
 from coord.transport.link import THIS_SIDES_CERTIFICATE, TlsFailed
 from coord.transport.tls.der import key_of
 

@@ -10,7 +10,7 @@ import os
 import struct
 from typing import Final
 
-from coord.runtime import forks
+from coord.system import forks
 from coord.transport.websocket import library
 
 BINARY: Final = 0x82

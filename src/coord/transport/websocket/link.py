@@ -20,7 +20,7 @@ from coord.limits import (
     SEND_BUFFER_HARD_BYTES,
     SEND_BUFFER_HIGH_BYTES,
 )
-from coord.runtime import real_time
+from coord.system import real_time
 from coord.transport.link import (
     CLIENT_PING_TIMEOUTS,
     CLOSE_ABNORMAL,

@@ -1,4 +1,4 @@
-// Finds the queues and jobs that the user may see, by their marker keys. client/layout/catalog.py defines those keys.
+// Finds the queues and jobs that the user may see, by their marker keys. client/work_keys/catalog.py defines those keys.
 
 import { bytes } from "../coord.js";
 import { keyList } from "./methods.js";

@@ -1,4 +1,4 @@
-// The last runs of the jobs of `coord once`. client/layout/records.py defines their keys.
+// The last runs of the jobs of `coord once`. client/work_keys/records.py defines their keys.
 
 import { jobs, keyOf, nameOf, readEach } from "../page/catalog.js";
 import { h } from "../page/dom.js";
@@ -38,7 +38,7 @@ async function runsOf(name) {
   return runs;
 }
 
-/** Returns true if the job's next run is overdue, by the same rule as in client/layout/job_status.py. */
+/** Returns true if the job's next run is overdue, by the same rule as in client/work_keys/job_status.py. */
 function isOverdue(schedule, newest) {
   try {
     const due = JSON.parse(lenient(schedule));

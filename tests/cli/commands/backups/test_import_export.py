@@ -21,11 +21,11 @@ from coord.cli.flags import parse
 from coord.cli.global_flags import settings_of
 from coord.cli.stdio import report_ignored
 from coord.client import requests
-from coord.client.layout.catalog import Catalog
 from coord.client.requests import Request
 from coord.client.responses import Header, RangeResponse, TxnResponse
 from coord.client.sync.client import BlockingClient
 from coord.client.txn import Operation
+from coord.client.work_keys.catalog import Catalog
 from coord.codec import encode
 from coord.errors import QuotaExceeded, ResourceExhausted, lease_not_found
 from coord.limits import MAX_REQUEST_BYTES_DEFAULT

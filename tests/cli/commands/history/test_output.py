@@ -8,7 +8,7 @@ import pytest
 from coord.cli.commands.history import history, output
 from coord.cli.flags import parse
 from coord.cli.global_flags import GLOBAL_FLAGS, settings_of
-from coord.helpers.moments import local_time
+from coord.text.moments import local_time
 
 
 def test_a_long_value_is_shown_from_just_before_its_first_difference():

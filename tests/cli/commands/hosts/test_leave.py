@@ -20,7 +20,7 @@ from coord.cli.commands.hosts import setup
 from coord.cli.main import main
 from coord.config import Url, load, read_file
 from coord.errors import ConnectionFailed, OutcomeUnknown, Unavailable
-from coord.helpers.members_file import MemberUrls, render_members
+from coord.files.members_file import MemberUrls, render_members
 from coord.mvcc.auth.store import unregistered_key
 from coord.protocol.entries import Member
 from coord.tools.certs.cluster_ca import new_ca, new_host_key

@@ -14,7 +14,7 @@ from coord.cli.commands.nodes.serve import make_certificate
 from coord.cli.main import main
 from coord.config import ServeConfig
 from coord.disk import RealDisk
-from coord.helpers.atomic_file import write_atomically
+from coord.files.atomic_file import write_atomically
 from coord.store.data_directory import write_lineage
 from coord.store.lineage import Lineage
 from coord.tools.setup import steps

@@ -17,8 +17,8 @@ from coord.client.admin.incidents import Incident, IncidentsResponse
 from coord.client.admin.listings import ConnectionsResponse
 from coord.client.admin.locks import LocksResponse, LockStatus
 from coord.client.admin.overview import MemberOverview, OverviewResponse
-from coord.helpers.printable import width_of
 from coord.protocol.connections import Connection
+from coord.text.printable import width_of
 from tests.cli.runners import clean_environ, node, run_here
 
 ODD = "漢字\x1b[2J\n" * 9

@@ -99,7 +99,7 @@ def test_a_refused_watch_is_shown_once_to_a_program_without_logging(monkeypatch,
             await trio.sleep(3)
             assert len(asked) > 2
 
-    monkeypatch.setattr("coord.client.program.log._is_set_up", lambda: False)
+    monkeypatch.setattr("coord.client.log._is_set_up", lambda: False)
     run_scenario(scenario)
     assert capsys.readouterr().err.count("permission to read") == 1
 

@@ -17,8 +17,8 @@ from coord.cli.global_flags import Settings, settings_of
 from coord.cli.output.printer import Printer, Report
 from coord.cli.stdio import show, show_message
 from coord.client.connection.endpoints import parse_endpoints
-from coord.helpers.shell import for_shell
 from coord.limits import MAX_TXN_OPS_DEFAULT, MIB
+from coord.text.shell import for_shell
 from coord.tools.errors import CommandError, bad_arguments
 from coord.tools.importer.atomic_mirror import batch_errors
 from coord.tools.importer.batch import resolve_batch

@@ -7,7 +7,7 @@ from typing import Final
 
 from attrs import frozen
 
-from coord.helpers.shell import for_shell
+from coord.text.shell import for_shell
 
 START_BYTES: Final = 512
 """How much of a file is read to tell its kind. A tar archive begins with a header of this size."""

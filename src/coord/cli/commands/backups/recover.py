@@ -19,7 +19,6 @@ from coord.cli.output.printer import Report
 from coord.cli.stdio import show, show_message
 from coord.config import ServeConfig, load, read_file
 from coord.disk import ReadOnlyDisk, RealDisk
-from coord.helpers.printable import join_lines
 from coord.mvcc.revisions.revision_floor import LONG_REVISION_MIN
 from coord.protocol.entries import Member
 from coord.protocol.features import RESTORE_TIMES
@@ -29,6 +28,7 @@ from coord.store.offline.reader import OfflineMember, open_member
 from coord.store.offline.recover import force_new_cluster
 from coord.store.offline.replay import time_text
 from coord.store.offline.resume import resume_cluster
+from coord.text.printable import join_lines
 from coord.tools.earlier_revisions import Traces
 from coord.tools.errors import CommandError, bad_arguments, file_errors
 from coord.tools.recovery_check import check_recovery, joined, names_of

@@ -11,7 +11,7 @@ from coord.client.admin.authors import Author
 from coord.client.admin.writes import AuthorSearch
 from coord.client.sync.client import BlockingClient
 from coord.client.sync.for_commands import run_steps
-from coord.helpers.printable import printable
+from coord.text.printable import printable
 
 
 class Authors:

@@ -16,7 +16,7 @@ from coord.cli.output.jsonl import text_field
 from coord.cli.output.printer import Report, text_lines
 from coord.cli.stdio import report_ignored, show
 from coord.client.admin.history import KeyChange
-from coord.tools.quoting import quote
+from coord.text.quoting import quote
 from coord.types import KeyValue
 
 Item = TypeVar("Item")

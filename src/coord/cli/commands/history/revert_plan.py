@@ -9,13 +9,13 @@ from attrs import define, evolve, field
 from coord.cli.commands.history.revisions import diff_pages, revision_errors
 from coord.cli.stdio import show_message
 from coord.client.admin.history import KeyChange
-from coord.client.layout.catalog import Catalog, Entry
 from coord.client.sync.client import BlockingClient
+from coord.client.work_keys.catalog import Catalog, Entry
 from coord.errors import Compacted
 from coord.limits import MAX_REQUEST_BYTES_MAX, REVERT_KEYS_MAX
 from coord.protocol.locks import is_named_after
+from coord.text.quoting import quote
 from coord.tools.errors import CommandError
-from coord.tools.quoting import quote
 from coord.types import KeyValue, LeaseId
 
 _NEWER_KEYS_READ: Final = 1000

@@ -13,7 +13,7 @@ from coord.cli.stdio import show_message
 from coord.client.admin.history import DiffResponse
 from coord.client.sync.client import BlockingClient
 from coord.errors import Compacted, OutOfRange
-from coord.helpers.moments import TIME_EXAMPLES, end_of_second_ms, parse_time_ms, understood
+from coord.text.moments import TIME_EXAMPLES, end_of_second_ms, parse_time_ms, understood
 from coord.tools.errors import CommandError, bad_arguments
 
 

@@ -9,7 +9,7 @@ from coord.cli.global_flags import Settings, cluster_errors
 from coord.cli.stdio import show_message
 from coord.config import Url
 from coord.config.addresses import parse_url
-from coord.helpers.host_files import SEEDS_MAX
+from coord.files.host_files import SEEDS_MAX
 from coord.tools.cert_subjects import read_host
 from coord.tools.errors import bad_arguments, file_errors
 from coord.tools.profile_file import with_values

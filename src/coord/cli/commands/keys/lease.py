@@ -20,8 +20,8 @@ from coord.errors import (
     NotFound,
     PermissionDenied,
 )
-from coord.helpers.moments import local_time
-from coord.helpers.printable import printable
+from coord.text.moments import local_time
+from coord.text.printable import printable
 from coord.tools.errors import EXIT_CONNECTION, bad_arguments
 from coord.tools.wait import Wait
 from coord.types import LeaseId

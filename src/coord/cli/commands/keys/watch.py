@@ -26,8 +26,8 @@ from coord.client.responses import Batch, Header
 from coord.client.sync.client import BlockingClient
 from coord.client.sync.watch import BlockingWatch
 from coord.errors import ApiError, Compacted, ConnectionFailed
+from coord.text.quoting import quote
 from coord.tools.errors import EXIT_ARGUMENTS, EXIT_INPUT, EXIT_INTERRUPTED, CommandError, bad_arguments
-from coord.tools.quoting import quote
 from coord.types import Revision
 
 FLAGS: Final = (

@@ -18,7 +18,7 @@ from coord.cli.stdio import exit_when_reader_closes, show, show_message
 from coord.client.admin.locks import LockRequest, LocksResponse
 from coord.client.sync.client import BlockingClient
 from coord.errors import CoordError, FenceLost, ResourceExhausted
-from coord.helpers.printable import printable
+from coord.text.printable import printable
 from coord.tools.errors import CommandError, bad_arguments
 from coord.tools.wait import may_pass
 

@@ -15,12 +15,12 @@ from coord.cli.global_flags import Settings
 from coord.cli.output.printer import Report
 from coord.cli.output.rows import go_duration
 from coord.cli.stdio import show, show_message
-from coord.client.layout.job_status import JobStatus, status_of, status_of_all
-from coord.client.layout.records import FAILED, SUCCEEDED, RunRecord
 from coord.client.sync import for_commands
 from coord.client.sync.client import BlockingClient
-from coord.helpers.moments import local_time
-from coord.helpers.printable import printable
+from coord.client.work_keys.job_status import JobStatus, status_of, status_of_all
+from coord.client.work_keys.records import FAILED, SUCCEEDED, RunRecord
+from coord.text.moments import local_time
+from coord.text.printable import printable
 
 _HEADER: Final = ("name", "for", "status", "client", "began", ">took", ">fence")
 

@@ -12,9 +12,9 @@ from coord.cli.flags import Flag, Parsed, duration_value, refuse_extra_arguments
 from coord.cli.global_flags import Settings, cluster_errors
 from coord.cli.output.json import document
 from coord.cli.stdio import show, show_progress
-from coord.helpers.printable import join_lines
+from coord.text.printable import join_lines
+from coord.text.quoting import quote
 from coord.tools.errors import EXIT_ERROR, EXIT_FEATURE, EXIT_INPUT, CommandError
-from coord.tools.quoting import quote
 
 if TYPE_CHECKING:
     from coord.tools.perf_load import Report

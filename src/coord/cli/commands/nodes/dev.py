@@ -16,7 +16,7 @@ from coord.cli.command import Command
 from coord.cli.flags import Flag, Parsed, int_value, text_value
 from coord.cli.global_flags import Settings
 from coord.cli.output.dev_screen import Screen
-from coord.helpers.shell import for_shell
+from coord.text.shell import for_shell
 from coord.tools.dev.board import HELP, Action, Board
 from coord.tools.dev.cluster import DevCluster, DevNode, board_of, nodes_of
 from coord.tools.dev.fault_proxy import HOST

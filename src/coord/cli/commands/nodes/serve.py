@@ -20,9 +20,9 @@ from coord.cli.global_flags import Settings
 from coord.config import OPTIONS, ServeConfig, load, read_file
 from coord.config.load import check_place_of_new_member
 from coord.errors import ConfigError
-from coord.helpers.host_files import HostFiles
-from coord.helpers.printable import join_lines
+from coord.files.host_files import HostFiles
 from coord.protocol.ca_state import CaState
+from coord.text.printable import join_lines
 from coord.tools.errors import CommandError, bad_arguments
 
 if TYPE_CHECKING:

@@ -10,8 +10,8 @@ from coord.cli.command import Command
 from coord.cli.daemon import connected, report, require, run_until_signal
 from coord.cli.flags import Flag, Parsed, int_value, refuse_extra_arguments, seconds_value, text_value
 from coord.cli.global_flags import Settings
+from coord.text.quoting import quote
 from coord.tools.errors import bad_arguments
-from coord.tools.quoting import quote
 from coord.tools.services.addresses import ip_of, split_address
 
 _TTL_S_MAX: Final = 86_400

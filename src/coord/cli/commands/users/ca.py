@@ -13,9 +13,9 @@ from coord.cli.global_flags import Settings
 from coord.cli.output.printer import text_lines
 from coord.cli.recent_logins import recent_logins
 from coord.cli.stdio import show, show_message
-from coord.helpers.printable import printable
 from coord.protocol.ca_state import Phase
 from coord.protocol.invites import parse_record
+from coord.text.printable import printable
 from coord.tools.errors import CommandError
 from coord.tools.setup.rotation import CaStatus, settled, take_step
 

@@ -15,9 +15,9 @@ from coord.cli.flags import Flag, Parsed, days_value, text_value
 from coord.cli.global_flags import GLOBAL_FLAGS, Settings
 from coord.cli.output.printer import Report, text_lines
 from coord.cli.stdio import show
-from coord.helpers.printable import printable
-from coord.helpers.redaction import redact
-from coord.helpers.shell import for_shell
+from coord.text.printable import printable
+from coord.text.redaction import redact
+from coord.text.shell import for_shell
 from coord.tools.cert_subjects import CA_DAYS, CERTIFICATE_DAYS, read_client, read_cluster, read_days, read_hosts
 from coord.tools.errors import CommandError, bad_arguments
 

@@ -15,8 +15,8 @@ from coord.cli.global_flags import Settings
 from coord.cli.output.printer import text_lines
 from coord.cli.stdio import show, show_message
 from coord.errors import FailedPrecondition, Kind
-from coord.helpers.printable import printable
-from coord.helpers.shell import for_shell
+from coord.text.printable import printable
+from coord.text.shell import for_shell
 from coord.tools.errors import CommandError, bad_arguments, file_errors
 
 if TYPE_CHECKING:

@@ -26,9 +26,9 @@ from coord.client.sync import threads
 from coord.client.sync.driver import BlockingDriver
 from coord.client.sync.portal import Portal
 from coord.errors import ClientClosed, CoordError
-from coord.runtime import forks, real_time
-from coord.runtime.current import current_loop, from_any_thread, weak_task
-from coord.runtime.loop import Scope
+from coord.loops.current import current_loop, from_any_thread, weak_task
+from coord.loops.loop import Scope
+from coord.system import forks, real_time
 
 Value = TypeVar("Value")
 

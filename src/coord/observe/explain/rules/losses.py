@@ -6,7 +6,6 @@ from collections import defaultdict
 from collections.abc import Iterator
 from typing import Final
 
-from coord.helpers.shell import for_shell
 from coord.limits import LARGE_DELETE_KEYS
 from coord.observe.explain.event import Event, counted, listed, span
 from coord.observe.explain.logs import Finding, Logs, count_of, runs
@@ -18,6 +17,7 @@ from coord.observe.explain.rules.actions import (
     repeats,
     sentence_about,
 )
+from coord.text.shell import for_shell
 
 _REPEATS_S: Final = 3_600.0
 _SEARCH_S: Final = 600.0

@@ -14,7 +14,7 @@ import trio
 import coord
 from coord.client import default_fence
 from coord.errors import CoordError, FenceLost, LeadershipLost, LockLost
-from coord.runtime.current import current_loop, from_any_thread
+from coord.loops.current import current_loop, from_any_thread
 from tests.client.recipes.blocking_rig import a_client, ended, in_thread, served, wait_until
 
 

@@ -9,7 +9,7 @@ from coord.client.client import Client
 from coord.client.recipes.locks.lock.ownership import WATCH_DELAY_S, KeyWatchers
 from coord.client.recipes.session.aio import Session
 from coord.errors import LockLost
-from coord.runtime.current import current_loop
+from coord.loops.current import current_loop
 from tests.client.recipes.async_rig import run_scenario
 from tests.client.recipes.machine_node import MachineNode
 from tests.client.trio_fakes import Network, run, run_until_idle

@@ -11,9 +11,9 @@ import pytest
 import trio
 
 import coord
-from coord.runtime.current import current_loop
-from coord.runtime.on_asyncio.scopes import forget
-from coord.runtime.on_trio import TRIO
+from coord.loops.current import current_loop
+from coord.loops.on_asyncio.scopes import forget
+from coord.loops.on_trio import TRIO
 from tests.client.recipes.blocking_rig import a_client, served, wait_until
 
 

@@ -22,7 +22,7 @@ from coord.client.recipes.views.registration.checks import (
     parse_check,
     run_check,
 )
-from coord.runtime.on_trio import TRIO
+from coord.loops.on_trio import TRIO
 
 
 def test_checks_are_written_as_urls() -> None:

@@ -16,7 +16,6 @@ import trio
 
 from coord.client import op
 from coord.client.client import Client
-from coord.client.layout.queue_keys import record_of
 from coord.client.recipes.runner.aio import run
 from coord.client.recipes.session.aio import Session
 from coord.client.recipes.workers.queue import shared_search
@@ -26,6 +25,7 @@ from coord.client.recipes.workers.queue.offer import CANDIDATES_MAX, Candidates
 from coord.client.recipes.workers.queue.shared_search import SharedSearch, search_of
 from coord.client.recipes.workers.queue.steps import Getter
 from coord.client.steps import AwaitChange, AwaitWake, Pause, Reply, Steps, ask_once
+from coord.client.work_keys.queue_keys import record_of
 from coord.codec import encode
 from coord.errors import (
     InvalidArgument,
@@ -757,7 +757,7 @@ def test_a_forked_child_has_a_search_of_its_own(monkeypatch: pytest.MonkeyPatch)
         search = search_of(state, b"q/")
         assert search_of(state, b"q/") is search is not search_of(state, b"other/")
         with monkeypatch.context() as patch:
-            patch.setattr("coord.runtime.forks.count", lambda: 7)
+            patch.setattr("coord.system.forks.count", lambda: 7)
             assert search_of(state, b"q/") is not search
 
     run_scenario(scenario)

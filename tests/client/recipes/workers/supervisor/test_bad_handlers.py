@@ -12,9 +12,9 @@ from itertools import pairwise
 import pytest
 import trio
 
-from coord.client.layout.queue_counts import QueueCounts
-from coord.client.layout.records import RunRecord
 from coord.client.recipes.workers.once.retries import Retries
+from coord.client.work_keys.queue_counts import QueueCounts
+from coord.client.work_keys.records import RunRecord
 from coord.errors import CoordError, FenceLost, LockLost, QuotaExceeded, ResourceExhausted
 from coord.protocol.user_limits import limit_text
 from tests.client.recipes.async_rig import ONE, run_scenario

@@ -22,7 +22,7 @@ from coord.cli.waiting import showing_warnings
 from coord.client.connection.name import client_name
 from coord.client.recipes.outages import WAIT_LOG
 from coord.errors import NodeError
-from coord.helpers.shell import for_shell
+from coord.text.shell import for_shell
 from coord.tools.bucket.url import is_bucket_url
 from coord.tools.errors import EXIT_INPUT, CommandError, bad_arguments
 from coord.tools.importer.batch import batch

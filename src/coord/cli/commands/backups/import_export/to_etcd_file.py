@@ -22,8 +22,8 @@ from coord.cli.stdio import show, show_progress
 from coord.disk import RealFile
 from coord.etcd.files.from_etcd import joined
 from coord.etcd.files.to_etcd import write_etcd
-from coord.helpers.shell import for_shell
 from coord.limits import MIB
+from coord.text.shell import for_shell
 from coord.tools.bucket.url import is_url, parse_url
 from coord.tools.errors import CommandError, bad_arguments, file_errors
 

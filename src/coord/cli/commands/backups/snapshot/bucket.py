@@ -14,7 +14,7 @@ from attrs import evolve, frozen
 from coord.cli.output.rows import human_bytes
 from coord.cli.stdio import show_message, show_progress
 from coord.errors import DamageError
-from coord.helpers.shell import for_shell
+from coord.text.shell import for_shell
 from coord.tools.bucket.failures import DeniedError, MissingError, OddNameError
 from coord.tools.bucket.names import Named, backups_among, highest, newest
 from coord.tools.bucket.url import BucketUrl, parse_url

@@ -16,11 +16,11 @@ from coord.cli.commands.backups.snapshot.bucket import Stored, list_hint, pointi
 from coord.cli.flags import Parsed
 from coord.etcd.files.bolt_pages import is_like_meta
 from coord.etcd.files.bolt_reader import open_bolt, size_of
-from coord.helpers.shell import for_shell
 from coord.limits import MIB
 from coord.store.snapshot.contents import Contents
 from coord.store.snapshot.contents import inspect as inspect_snapshot
 from coord.store.snapshot.file import Read
+from coord.text.shell import for_shell
 from coord.tools.bucket.names import backups_among
 from coord.tools.bucket.url import is_url
 from coord.tools.errors import CommandError, bad_arguments

@@ -15,10 +15,10 @@ from coord.cli.commands.backups.snapshot.restore import bump_of, check_archive, 
 from coord.cli.flags import Parsed
 from coord.cli.stdio import show_message
 from coord.config import ServeConfig
-from coord.helpers.printable import printable
 from coord.mvcc.auth.store import ROOT
 from coord.store.offline.policy import INIT_FROM, WAIT_FOR_HOLDERS
 from coord.store.snapshot.contents import Contents
+from coord.text.printable import printable
 from coord.tools.errors import bad_arguments
 from coord.tools.setup.saved import Backup
 

@@ -27,9 +27,7 @@ from coord.config.etcd.data_directory import MEMBER_DATA
 from coord.disk import RealDisk, creating_for_owner
 from coord.errors import NodeError
 from coord.etcd.files.from_etcd import EtcdSnapshot
-from coord.helpers.moments import TIME_EXAMPLES, parse_time_ms, understood
-from coord.helpers.ownership import ROOT
-from coord.helpers.sizes import size_bytes
+from coord.files.ownership import ROOT
 from coord.mvcc.revisions.revision_floor import LONG_REVISION_MIN
 from coord.protocol.features import RESTORE_TIMES
 from coord.server.start.flags import flags_of
@@ -40,6 +38,8 @@ from coord.store.offline.restore import NewCluster, check_free
 from coord.store.offline.restore import restore as restore_snapshot
 from coord.store.snapshot.contents import Contents
 from coord.store.snapshot.file import Read
+from coord.text.moments import TIME_EXAMPLES, parse_time_ms, understood
+from coord.text.sizes import size_bytes
 from coord.tools.earlier_revisions import Traces
 from coord.tools.errors import bad_arguments, file_errors
 

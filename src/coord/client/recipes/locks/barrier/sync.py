@@ -7,7 +7,7 @@ from functools import partial
 
 from coord.client import requests
 from coord.client.clock import ends_at
-from coord.client.program.misuse import refuse_truth
+from coord.client.misuse import refuse_truth
 from coord.client.recipes.locks.barrier import steps
 from coord.client.recipes.locks.barrier.aio import DoubleBarrier
 from coord.client.recipes.locks.barrier.party import Party

@@ -17,7 +17,7 @@ from coord.client.clock import Clock, boot_time
 from coord.client.core.counters import Counters
 from coord.client.core.retry import is_refusal
 from coord.client.driver import Driver
-from coord.client.program.log import LOG
+from coord.client.log import LOG
 from coord.client.recipes.locks.lease.deadline import RENEWALS
 from coord.client.recipes.locks.lease.reports import LossReports
 from coord.client.recipes.locks.lease.revocations import Revocations
@@ -26,8 +26,8 @@ from coord.client.recipes.locks.lease.state import LeaseState
 from coord.client.recipes.locks.lease.watchdog import Watchdog
 from coord.client.recipes.runner.aio import run
 from coord.client.steps import call
+from coord.loops.loop import Nursery
 from coord.protocol.ops import Method
-from coord.runtime.loop import Nursery
 
 CLIENT_CLOSED: Final = "the client was closed"
 BATCH_DIVISOR: Final = 12

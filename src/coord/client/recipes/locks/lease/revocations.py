@@ -13,7 +13,7 @@ from coord.client import requests
 from coord.client.core.retry import is_outage
 from coord.client.driver import Driver
 from coord.client.steps import RETRY_S
-from coord.runtime.loop import Nursery
+from coord.loops.loop import Nursery
 from coord.types import LeaseId
 
 LEASES_MAX: Final = 10_000

@@ -14,7 +14,7 @@ from typing import Final
 
 from attrs import define, field
 
-from coord.client.program.log import LOG, warn
+from coord.client.log import LOG, warn
 from coord.client.recipes.locks.lease.stalls import Sleep, Stalls
 
 TICK_S: Final = 0.25

@@ -8,11 +8,11 @@ from contextlib import AbstractAsyncContextManager
 from types import TracebackType
 
 from coord.client.driver import Driver
-from coord.client.program.misuse import EnteredAsync
+from coord.client.misuse import EnteredAsync
 from coord.client.recipes.locks.lock.acquisition import Acquisition
 from coord.client.recipes.locks.lock.ownership import Ownership, OwnershipT
 from coord.client.recipes.locks.lock.state import Asker, Block, HeldLock, Reusable, Terms
-from coord.runtime.current import weak_task
+from coord.loops.current import weak_task
 
 
 class Lock(Ownership, HeldLock):

@@ -8,8 +8,8 @@ from contextlib import suppress
 from contextvars import ContextVar
 
 from coord.client.recipes.locks.lock.state import Held
-from coord.runtime.current import weak_task
-from coord.runtime.loop import Loop
+from coord.loops.current import weak_task
+from coord.loops.loop import Loop
 
 _innermost: ContextVar[BlockScope | None] = ContextVar("innermost", default=None)
 """The innermost `BlockScope` that the current task has entered. A child task inherits the value from its parent, so

@@ -6,9 +6,9 @@ from collections.abc import Iterable, Sequence
 from typing import cast
 
 from coord.client import op, requests
+from coord.client.arguments import wrong_type
 from coord.client.core.retry import is_outage
 from coord.client.fence import FENCES_MAX
-from coord.client.program.arguments import wrong_type
 from coord.client.recipes.locks.lease.deadline import LeaseDeadline, call_until_lost, call_with_lease
 from coord.client.recipes.locks.lock.steps import Contender, lock_of
 from coord.client.steps import Steps

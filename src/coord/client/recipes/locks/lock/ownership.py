@@ -7,7 +7,7 @@ from contextlib import suppress
 from typing import Any, Final, TypeVar, cast
 
 from coord.client import requests
-from coord.client.program.misuse import Unpicklable
+from coord.client.misuse import Unpicklable
 from coord.client.recipes.locks.lease.aio import LeaseHolder
 from coord.client.recipes.locks.lock.block_scope import BlockScope
 from coord.client.recipes.locks.lock.multiple_names import confirm
@@ -17,7 +17,7 @@ from coord.client.recipes.runner.aio import run
 from coord.client.requests import Request
 from coord.client.steps import RETRY_S
 from coord.errors import ClientClosed, CoordError, LockLost
-from coord.runtime.loop import Event, Loop, Nursery, Scope
+from coord.loops.loop import Event, Loop, Nursery, Scope
 
 WATCH_DELAY_S: Final = 0.02
 """A lock's key is watched only if the lock is still held after up to this many seconds. A watch costs two extra

@@ -30,7 +30,7 @@ from coord.errors import (
     ResourceExhausted,
     SessionLost,
 )
-from coord.runtime.loop import Event, Nursery
+from coord.loops.loop import Event, Nursery
 
 
 class SessionKey(NamedTuple):

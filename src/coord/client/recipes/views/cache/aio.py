@@ -9,14 +9,14 @@ from typing import Self
 from coord.client.core.retry import is_refusal
 from coord.client.core.watch_state import WatchState
 from coord.client.driver import Driver
+from coord.client.log import LOG, show
 from coord.client.methods import Methods
-from coord.client.program.log import LOG, show
 from coord.client.recipes.outages import PAUSE_S, LimitWait, polling_at_limit
 from coord.client.recipes.views.cache.catch_up import CatchUp
 from coord.client.recipes.views.cache.state import RELIST_PAUSE_S, CacheState
 from coord.client.watch import Watch
 from coord.errors import ClientClosed, ResourceExhausted
-from coord.runtime.loop import Event, Nursery, Scope
+from coord.loops.loop import Event, Nursery, Scope
 from coord.types import KeyValue, prefix_end
 
 

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from coord.client.recipes.views.cache.state import CacheState, Position
     from coord.client.responses import Header
     from coord.client.watch import Watch
-    from coord.runtime.loop import Scope
+    from coord.loops.loop import Scope
 
 CLOSED: Final = "the view was closed"
 _PAUSE_S_MIN: Final = 0.005

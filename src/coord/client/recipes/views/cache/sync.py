@@ -19,7 +19,7 @@ from coord.client.sync import threads
 from coord.client.sync.driver import BlockingDriver
 from coord.client.sync.portal import POLL_S
 from coord.errors import ClientClosed
-from coord.runtime import forks, real_time
+from coord.system import forks, real_time
 from coord.types import KeyValue, prefix_end
 
 

@@ -11,7 +11,7 @@ from coord.client.recipes.views.cache.aio import Informer
 from coord.client.recipes.views.discovery.instances import Instance
 from coord.client.recipes.views.discovery.state import ServiceView
 from coord.client.txn import Key, integer
-from coord.runtime.loop import Nursery
+from coord.loops.loop import Nursery
 
 
 class Discovery(ServiceView, AbstractAsyncContextManager["Discovery"]):

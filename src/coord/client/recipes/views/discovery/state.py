@@ -12,7 +12,7 @@ from typing import Final, Literal
 
 from attrs import define, field
 
-from coord.client.program.arguments import wrong_type
+from coord.client.arguments import wrong_type
 from coord.client.recipes.views.cache.state import CacheState
 from coord.client.recipes.views.discovery.instances import Instance, decode_instance, service_prefix
 from coord.client.txn import Key, key_bytes

@@ -12,7 +12,7 @@ from coord.client.recipes.views.discovery.instances import Instance
 from coord.client.recipes.views.discovery.state import Picker, Policy, ServiceView
 from coord.client.sync.driver import BlockingDriver
 from coord.client.txn import Key, integer
-from coord.runtime import forks, real_time
+from coord.system import forks, real_time
 
 
 def _now() -> float:

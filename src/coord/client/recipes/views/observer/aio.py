@@ -6,7 +6,7 @@ from contextlib import AbstractAsyncContextManager
 from typing import Self
 
 from coord.client.driver import Driver
-from coord.client.program.misuse import refuse_truth
+from coord.client.misuse import refuse_truth
 from coord.client.recipes.views.cache.aio import RangeCache
 from coord.client.recipes.views.observer.state import NOT_ENTERED, Owner, owner_among
 from coord.client.txn import Key, key_bytes

@@ -6,14 +6,14 @@ from contextlib import AbstractContextManager
 from typing import Self
 
 from coord.client.clock import ends_at
-from coord.client.program.misuse import refuse_truth
+from coord.client.misuse import refuse_truth
 from coord.client.recipes.views.cache.sync import BlockingRangeCache
 from coord.client.recipes.views.observer.state import NOT_ENTERED, Owner, owner_among
 from coord.client.sync.driver import BlockingDriver
 from coord.client.sync.portal import POLL_S
 from coord.client.txn import Key, key_bytes
 from coord.protocol.locks import interval_of
-from coord.runtime import real_time
+from coord.system import real_time
 
 
 class BlockingObservation(AbstractContextManager["BlockingObservation"]):

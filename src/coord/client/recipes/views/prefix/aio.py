@@ -13,7 +13,7 @@ from coord.client.recipes.views.prefix.changes import Unread, ViewChange
 from coord.client.recipes.views.prefix.state import PrefixView
 from coord.client.txn import Key
 from coord.errors import ClientClosed
-from coord.runtime.loop import Nursery
+from coord.loops.loop import Nursery
 
 
 class View(PrefixView, AbstractAsyncContextManager["View"]):

@@ -6,8 +6,8 @@ from collections.abc import Callable, Mapping
 from contextlib import AbstractAsyncContextManager
 from typing import Any
 
+from coord.client.arguments import checked
 from coord.client.core.retry import is_outage
-from coord.client.program.arguments import checked
 from coord.client.recipes.locks.lease.aio import LeaseHolder
 from coord.client.recipes.outages import PAUSE_S
 from coord.client.recipes.runner.aio import run

@@ -15,8 +15,8 @@ from urllib.parse import SplitResult, quote, urljoin, urlsplit
 from attrs import define, evolve, field, frozen
 
 from coord.client.recipes.workers.work.kinds import is_undone
-from coord.runtime.current import current_loop
-from coord.runtime.loop import Event
+from coord.loops.current import current_loop
+from coord.loops.loop import Event
 from coord.transport.tcp import connect, write_all
 
 Result = TypeVar("Result")

@@ -10,7 +10,7 @@ from typing import Any, ClassVar
 from attrs import define, field, frozen
 
 from coord.client import requests
-from coord.client.program.misuse import refuse_truth
+from coord.client.misuse import refuse_truth
 from coord.client.recipes.locks.lease.claims import remove_key
 from coord.client.recipes.views.discovery.instances import Instance, instance_key
 from coord.client.steps import Steps, call

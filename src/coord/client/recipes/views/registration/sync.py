@@ -11,9 +11,9 @@ from typing import Any
 from attrs import evolve
 
 from coord.client import requests
+from coord.client.arguments import checked
 from coord.client.clock import ends_at
 from coord.client.driver import Driver
-from coord.client.program.arguments import checked
 from coord.client.recipes.locks.lease.sync import BlockingLeaseHolder
 from coord.client.recipes.runner.bridge import Bridged, Entered, result_of, start_thread
 from coord.client.recipes.views.registration.aio import Registration
@@ -22,7 +22,7 @@ from coord.client.recipes.views.registration.steps import Registrar, Registratio
 from coord.client.sync import threads
 from coord.client.sync.portal import Portal
 from coord.errors import ClientClosed
-from coord.runtime import forks
+from coord.system import forks
 
 
 class BlockingRegistration(RegistrationState, Bridged[Registration], AbstractContextManager["BlockingRegistration"]):

@@ -10,7 +10,7 @@ from coord.client.driver import Driver
 from coord.client.recipes.views.cache.aio import Informer
 from coord.client.recipes.views.settings.state import Model, SettingsView
 from coord.client.txn import Key
-from coord.runtime.loop import Nursery
+from coord.loops.loop import Nursery
 
 
 class Settings(SettingsView[Model], AbstractAsyncContextManager["Settings[Model]"]):

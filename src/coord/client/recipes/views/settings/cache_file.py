@@ -9,8 +9,8 @@ from pathlib import Path
 
 from attrs import frozen
 
-from coord.client.program.log import LOG
-from coord.helpers.atomic_file import write_atomically
+from coord.client.log import LOG
+from coord.files.atomic_file import write_atomically
 from coord.types import KeyValue, LeaseId, Revision
 
 

@@ -19,7 +19,7 @@ from typing import Any, Final, Generic, Literal, TypeVar, Union, get_args, get_o
 from attrs import has
 
 from coord.client.core.retry import is_outage
-from coord.client.program.log import LOG
+from coord.client.log import LOG
 from coord.client.recipes.views.cache.state import CATCH_UP_S
 from coord.client.recipes.views.settings.cache_file import CacheFile
 from coord.client.txn import Key, key_bytes

@@ -13,7 +13,7 @@ from contextlib import suppress
 from hashlib import blake2b
 from typing import Final
 
-from coord.client.layout.records import unreadable
+from coord.client.work_keys.records import unreadable
 from coord.types import KeyValue
 
 PERIODS: Final = b"forgotten/periods"

@@ -5,10 +5,10 @@ from __future__ import annotations
 from contextlib import suppress
 
 from coord.client import op, requests
-from coord.client.layout import records
 from coord.client.recipes.workers.once.steps import Caller
 from coord.client.steps import Steps, call
 from coord.client.txn import create_revision, mod_revision
+from coord.client.work_keys import records
 from coord.errors import OutOfRange
 
 

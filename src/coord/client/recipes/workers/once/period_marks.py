@@ -11,8 +11,8 @@ from typing import Final
 
 from attrs import asdict
 
-from coord.client.layout.records import RunRecord, decode
 from coord.client.recipes.workers.once.periods import Schedule, start_of
+from coord.client.work_keys.records import RunRecord, decode
 from coord.types import KeyValue
 
 _PERIOD_END: Final = "period_end_s"

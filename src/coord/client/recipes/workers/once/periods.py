@@ -13,7 +13,7 @@ from typing import Final
 from attrs import frozen
 
 from coord.client.recipes.workers.once.zones import Zone, offset_s, unix_times
-from coord.helpers.durations import duration_ns
+from coord.text.durations import duration_ns
 
 _HOUR_S: Final = 3600
 _DAY_S: Final = 24 * _HOUR_S

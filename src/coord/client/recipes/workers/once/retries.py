@@ -11,7 +11,7 @@ from typing import Final
 
 from attrs import define
 
-from coord.client.layout.records import FAILED, RunRecord
+from coord.client.work_keys.records import FAILED, RunRecord
 
 _PAUSE_S_MAX: Final = 600.0
 

@@ -19,9 +19,9 @@ from typing import Final
 
 from attrs import evolve, frozen
 
-from coord.client.layout.records import Due, unreadable
 from coord.client.recipes.workers.once.periods import Cron, Schedule, firing_at, parse_schedule
 from coord.client.recipes.workers.once.zones import Zone, stored_zone
+from coord.client.work_keys.records import Due, unreadable
 from coord.types import KeyValue
 
 KEY: Final = b"schedules"

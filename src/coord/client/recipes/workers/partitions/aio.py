@@ -19,7 +19,7 @@ from coord.client.recipes.runner.aio import run
 from coord.client.recipes.workers.partitions.steps import LEFT, MOVED, HeldName, Worker
 from coord.client.watch import Watch
 from coord.errors import ClientClosed, CoordError, LockLost, ResourceExhausted
-from coord.runtime.loop import Scope
+from coord.loops.loop import Scope
 
 _GATHER_S: Final = 0.05
 """The pause between seeing a change in the group and acting on it. After a worker joins, all workers write at once, and

@@ -14,7 +14,12 @@ from typing import Final
 from attrs import define, evolve, field, frozen
 
 from coord.client import op, requests
-from coord.client.layout.queue_keys import (
+from coord.client.recipes.workers.queue.state import Ask, QueueState
+from coord.client.requests import RangeOptions
+from coord.client.responses import RangeResponse, ranges_of
+from coord.client.steps import AwaitChange, Steps
+from coord.client.txn import Operation, create_revision, mod_revision
+from coord.client.work_keys.queue_keys import (
     DELAY_S_MAX,
     DELAYED,
     END,
@@ -37,11 +42,6 @@ from coord.client.layout.queue_keys import (
     returned_of,
     waiting_intervals,
 )
-from coord.client.recipes.workers.queue.state import Ask, QueueState
-from coord.client.requests import RangeOptions
-from coord.client.responses import RangeResponse, ranges_of
-from coord.client.steps import AwaitChange, Steps
-from coord.client.txn import Operation, create_revision, mod_revision
 from coord.errors import ApiError, Compacted, Kind
 from coord.types import KeyValue, prefix_end
 

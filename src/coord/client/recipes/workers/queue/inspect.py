@@ -10,9 +10,15 @@ from attrs import frozen
 
 from coord.client import op, requests
 from coord.client.batched_reads import together
-from coord.client.layout import catalog
-from coord.client.layout.queue_counts import QueueCounts, counts_at
-from coord.client.layout.queue_keys import (
+from coord.client.recipes.outages import WAIT_LOG
+from coord.client.recipes.workers.queue.state import QueueState
+from coord.client.requests import RangeOptions
+from coord.client.responses import TxnResponse, ranges_of
+from coord.client.steps import Steps, ask_once
+from coord.client.txn import Key, integer, key_bytes, mod_revision
+from coord.client.work_keys import catalog
+from coord.client.work_keys.queue_counts import QueueCounts, counts_at
+from coord.client.work_keys.queue_keys import (
     DELAYED,
     END,
     FIRST,
@@ -25,12 +31,6 @@ from coord.client.layout.queue_keys import (
     is_unused,
     record_of,
 )
-from coord.client.recipes.outages import WAIT_LOG
-from coord.client.recipes.workers.queue.state import QueueState
-from coord.client.requests import RangeOptions
-from coord.client.responses import TxnResponse, ranges_of
-from coord.client.steps import Steps, ask_once
-from coord.client.txn import Key, integer, key_bytes, mod_revision
 from coord.errors import InvalidArgument, Kind
 from coord.types import KeyValue
 

@@ -18,7 +18,7 @@ from attrs import define, evolve, field
 from coord.client.recipes.workers.queue.head import Head, Stored
 from coord.client.recipes.workers.queue.state import QueueState
 from coord.client.steps import AwaitWake, Steps
-from coord.runtime import forks
+from coord.system import forks
 from coord.types import KeyValue
 
 _READ_ITEMS_MAX: Final = 64

@@ -6,12 +6,10 @@ from collections.abc import Iterable, Sequence
 from contextlib import AbstractContextManager, suppress
 from typing import Literal
 
+from coord.client.arguments import checked
 from coord.client.clock import ends_at
 from coord.client.default_fence import Fencing
 from coord.client.fence import Fence
-from coord.client.layout.queue_counts import QueueCounts
-from coord.client.layout.queue_keys import checked_delay
-from coord.client.program.arguments import checked
 from coord.client.recipes.locks.lock.sync import BlockingLock
 from coord.client.recipes.runner.bridge import run_steps, wait_then_ask
 from coord.client.recipes.session.sync import BlockingSession
@@ -23,7 +21,9 @@ from coord.client.recipes.workers.work.sync import BlockingWorkContext
 from coord.client.sync import threads
 from coord.client.sync.driver import BlockingDriver
 from coord.client.txn import Compare, Key, Operation, copy_parts, key_bytes, value_bytes
-from coord.runtime import forks
+from coord.client.work_keys.queue_counts import QueueCounts
+from coord.client.work_keys.queue_keys import checked_delay
+from coord.system import forks
 
 
 class BlockingItem(HeldItem, BlockingLock):

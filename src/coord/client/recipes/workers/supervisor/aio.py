@@ -8,7 +8,7 @@ from datetime import timedelta
 from functools import partial
 from inspect import isawaitable
 
-from coord.client.program.arguments import checked
+from coord.client.arguments import checked
 from coord.client.recipes.locks.lock.state import Held
 from coord.client.recipes.session.aio import Session
 from coord.client.recipes.workers.once.aio import Run
@@ -21,7 +21,7 @@ from coord.client.recipes.workers.supervisor.program import as_main_program
 from coord.client.recipes.workers.supervisor.slots import Slots
 from coord.client.recipes.workers.work.kinds import TAKES_ASYNC, is_undone, require_async
 from coord.client.txn import Key
-from coord.runtime.loop import Loop
+from coord.loops.loop import Loop
 
 
 class Supervisor:

@@ -13,10 +13,10 @@ from contextlib import contextmanager, suppress
 from inspect import signature
 from typing import Any, NoReturn
 
-from coord.client.program.log import LOG
+from coord.client.log import LOG
 from coord.client.recipes.locks.lock.state import Held
 from coord.errors import CoordError
-from coord.runtime import forks
+from coord.system import forks
 
 Handler = Callable[[Any], Awaitable[object]]
 

@@ -16,8 +16,7 @@ from typing import Final, cast
 from attrs import define
 
 from coord.client.core.retry import is_at_limit, is_outage
-from coord.client.layout.records import checked_name
-from coord.client.program.log import LOG
+from coord.client.log import LOG
 from coord.client.recipes.locks.lease.deadline import LeaseDeadline
 from coord.client.recipes.runner.aio import run
 from coord.client.recipes.session.aio import Session
@@ -34,8 +33,9 @@ from coord.client.recipes.workers.supervisor.handlers import Handler, NotRun
 from coord.client.recipes.workers.supervisor.slots import Routine, Slot
 from coord.client.recipes.workers.supervisor.timer import Durations
 from coord.client.txn import Key, integer, key_bytes
+from coord.client.work_keys.records import checked_name
 from coord.errors import CoordError, LockLost, LockTimeout, LockUnreachable, QuotaExceeded, RunFailed, SessionLost
-from coord.runtime import real_time
+from coord.system import real_time
 from coord.types import LeaseId
 
 CONCURRENCY_MAX: Final = 1000

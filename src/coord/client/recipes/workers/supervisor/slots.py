@@ -16,7 +16,7 @@ from attrs import define
 
 from coord.client.core.in_doubt import RefusedInDoubt
 from coord.client.driver import Driver
-from coord.client.program.log import LOG
+from coord.client.log import LOG
 from coord.client.recipes.outages import PAUSE_S, raise_unless_transient
 from coord.client.recipes.session.aio import Session
 from coord.client.recipes.workers.supervisor.handlers import Handler
@@ -24,7 +24,7 @@ from coord.client.recipes.workers.supervisor.timer import Durations, Timer
 from coord.client.recipes.workers.work.aio import HeldWork
 from coord.client.txn import Key, key_bytes
 from coord.errors import ApiError, ConnectionFailed, Kind, PermissionDenied, Unauthenticated
-from coord.runtime.loop import Scope
+from coord.loops.loop import Scope
 
 GRACE_S: Final = 20.0
 """The default time that running work gets to finish after a stop. It is less than the 30 s after which Kubernetes kills

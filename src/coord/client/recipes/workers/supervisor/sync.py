@@ -13,8 +13,8 @@ from datetime import timedelta
 from functools import partial
 from typing import Any, Final
 
-from coord.client.program.arguments import checked
-from coord.client.program.log import LOG
+from coord.client.arguments import checked
+from coord.client.log import LOG
 from coord.client.recipes.locks.lease.sync import BlockingLeaseHolder
 from coord.client.recipes.locks.lock.state import Held
 from coord.client.recipes.locks.session_pool.sync import pool_of

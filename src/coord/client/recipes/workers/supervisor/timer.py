@@ -12,10 +12,10 @@ from typing import Final
 
 from attrs import define
 
-from coord.client.program.log import LOG
+from coord.client.log import LOG
 from coord.client.recipes.workers.work.aio import HeldWork
 from coord.client.recipes.workers.work.steps import TimeLimitExceeded
-from coord.runtime.loop import Loop, Nursery
+from coord.loops.loop import Loop, Nursery
 
 LONG_S: Final = 60.0
 """Work without a time limit is never reported as unusually long before it has run for this many seconds."""

@@ -9,7 +9,7 @@ from coord.client.recipes.locks.lock.aio import Lock, LockContext
 from coord.client.recipes.locks.lock.ownership import OwnershipT
 from coord.client.recipes.runner.aio import run
 from coord.client.recipes.workers.work.steps import TimeLimitExceeded, Work
-from coord.runtime.current import weak_task
+from coord.loops.current import weak_task
 
 
 class HeldWork(Lock):
