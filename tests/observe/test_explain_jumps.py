@@ -7,8 +7,9 @@ from collections.abc import Callable
 
 import pytest
 
+from coord.observe.event_spec import parse_time
 from coord.observe.explain import jumps
-from coord.observe.explain.event import parse_time, show_time
+from coord.observe.explain.event import show_time
 from coord.observe.log import Log, LogContext
 from coord.observe.output import MemoryOutput
 

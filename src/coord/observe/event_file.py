@@ -21,8 +21,7 @@ from crc32c import crc32c
 from coord.disk import Disk, File, remove_if_there
 from coord.errors import DiskError
 from coord.limits import SAVED_EVENTS_BYTES_MAX, SAVED_PROCESSES_MAX
-from coord.observe.explain.event import DOWNTIME, parse_time
-from coord.observe.explain.fields import read_cluster
+from coord.observe.event_spec import parse_time, read_cluster
 from coord.observe.log import Log
 from coord.observe.recent import ProcessLines, RecentEvents, event_of, source_of
 
@@ -180,7 +179,9 @@ class EventFile:
         if (down_ms := self.log.now_ms - alive_ms) >= 0:
             uptime_ms = self.uptime_s() * 1000
             since_boot = {"uptime_ms": uptime_ms if uptime_ms < down_ms else None}
-            self.log(DOWNTIME, boot=self.boot, ms=down_ms, state=state, cluster_id=cluster, **since_boot)
+            self.log(
+                "node.downtime.measured", boot=self.boot, ms=down_ms, state=state, cluster_id=cluster, **since_boot
+            )
 
     def _read(self) -> tuple[list[Any], list[ProcessLines]]:
         """Read the file, and return its header fields (empty if unreadable) and the lines worth keeping."""

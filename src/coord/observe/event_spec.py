@@ -1,8 +1,9 @@
-"""What log events are made of: levels, kinds of fields, and how each kind is written into a line."""
+"""What log events are made of: levels, kinds of fields, and how each kind is written into a line or read from one."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
+from datetime import UTC, datetime
 from enum import IntEnum, StrEnum
 from typing import Any, Final
 
@@ -19,6 +20,7 @@ KEY_BYTES_SHOWN: Final = 128
 LIST_ITEMS_SHOWN: Final = 64
 WITHOUT_LOCKS: Final = " without locks"
 """Ends the `kind` of suppressed lines about leases that held no lock. `coord explain` looks for these words."""
+_YEAR_3000_S: Final = 32_503_680_000
 
 
 class Level(IntEnum):
@@ -112,6 +114,23 @@ def show_key(key: bytes) -> str:
 def show_id(number: int) -> str:
     """Return an id as hexadecimal text: JSON readers lose digits of integers above 2⁵³."""
     return f"{number:x}"
+
+
+def parse_time(text: object) -> float | None:
+    """Convert an RFC 3339 timestamp to Unix time, or return None if it is invalid."""
+    if not isinstance(text, str):
+        return None
+    try:
+        moment = datetime.fromisoformat(text)
+        at_s = (moment if moment.tzinfo else moment.replace(tzinfo=UTC)).timestamp()
+    except (ValueError, OverflowError):
+        return None
+    return at_s if 0 <= at_s < _YEAR_3000_S else None
+
+
+def read_cluster(value: object) -> str:
+    """Return the id of a line's cluster, or an empty text if the node did not know it yet."""
+    return value[:16] if isinstance(value, str) and value != "0" and value.isalnum() else ""
 
 
 def _items(show: Callable[[Any], str]) -> Callable[[Any], list[str]]:

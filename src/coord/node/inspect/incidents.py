@@ -27,9 +27,9 @@ from coord.mvcc.slicing import SliceBudget, Steps
 from coord.node.core.request import Request, Serve
 from coord.node.peers.fan_out import Answer, FanOut
 from coord.node.reads.reader import Reader
+from coord.observe.event_spec import parse_time
 from coord.observe.explain import user_incidents
 from coord.observe.explain.counted_lines import is_about_counted_lines
-from coord.observe.explain.event import parse_time
 from coord.observe.explain.explainer import Explainer
 from coord.observe.explain.incident import Incident
 from coord.observe.explain.logs import Logs

@@ -13,9 +13,10 @@ from typing import Final
 
 from attrs import define, evolve, field
 
+from coord.observe.event_spec import read_cluster
 from coord.observe.explain.coverage import Run, Stretch
 from coord.observe.explain.event import STARTED, Event, level_of
-from coord.observe.explain.fields import read_cluster, read_run
+from coord.observe.explain.fields import read_run
 from coord.reasons import ReasonCode
 
 _RESTORED_REVISION_MIN: Final = 10**9

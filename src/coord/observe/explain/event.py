@@ -32,7 +32,6 @@ _NUMBER_MAX: Final = 2**63
 """Numeric fields at or above this value are treated as invalid. The bound must be high, because a revision can have 16
 digits after a restore (S55)."""
 _DURATION_MS_MAX: Final = 10**12
-_YEAR_3000_S: Final = 32_503_680_000
 
 
 @define(eq=False)
@@ -138,18 +137,6 @@ def listed(names: Iterable[str]) -> str:
     if len(most) >= _LISTED_MAX:
         return f"{', '.join(most[:_LISTED_MAX])} and {len(most) + 1 - _LISTED_MAX} more"
     return f"{', '.join(most)} and {last}" if most else last
-
-
-def parse_time(text: object) -> float | None:
-    """Convert an RFC 3339 timestamp to Unix time, or return None if it is invalid."""
-    if not isinstance(text, str):
-        return None
-    try:
-        moment = datetime.fromisoformat(text)
-        at_s = (moment if moment.tzinfo else moment.replace(tzinfo=UTC)).timestamp()
-    except (ValueError, OverflowError):
-        return None
-    return at_s if 0 <= at_s < _YEAR_3000_S else None
 
 
 def show_time(at_s: float) -> str:

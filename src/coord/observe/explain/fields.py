@@ -50,11 +50,6 @@ def read_seq(value: object) -> int:
     return int(value) if isinstance(value, int | float) and 0 < value < _INT_MAX else 0
 
 
-def read_cluster(value: object) -> str:
-    """Return the id of a line's cluster, or an empty text if the node did not know it yet."""
-    return value[:16] if isinstance(value, str) and value != "0" and value.isalnum() else ""
-
-
 def read_run(value: object) -> str:
     """Return the id of a line's process, or an empty text if the line does not name it."""
     return value[:32] if isinstance(value, str) else ""

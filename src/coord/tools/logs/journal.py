@@ -14,7 +14,8 @@ from typing import Any, Final
 
 from attrs import define, field, frozen
 
-from coord.observe.explain.event import HOST_ENDED, parse_time, show_time
+from coord.observe.event_spec import parse_time
+from coord.observe.explain.event import HOST_ENDED, show_time
 
 _MONTHS: Final = ("Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec")
 _PREFIX: Final = re.compile(r"([^{]{6,48}?\d(?:Z|\]| [A-Z]{3,5})?) (?:(\S+) )??([\w@.()-]+)(?:\[(\d+)\])?: ")
