@@ -34,10 +34,10 @@ from attrs import define, field
 
 import coord
 from cluster import HOST, Cluster
+from coord.cli.commands.nodes.dev.fault_proxy import LinkFault, Relay
 from coord.client.connection.endpoints import Endpoint
 from coord.client.connection.reconnect import dial_websocket
 from coord.errors import CoordError
-from coord.tools.dev.fault_proxy import LinkFault, Relay
 from coord.transport.link import Link
 from launcher import Server, free_port, until
 

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import orjson
 
-from coord.observe.explain.event import show_time
+from coord.explain.event import show_time
 
 _EVENTS = (
     {"event": "wal.sync.slow", "ms": 150.0, "bytes": 4096, "entries": 3},

@@ -23,7 +23,7 @@ PASSWORD = "BENCH_PASSWORD"
 @contextmanager
 def with_tls(directory: Path) -> Iterator[None]:
     """Use TLS for all that is started or asked during the block. The first call makes certificates in `directory`."""
-    from coord.tools.certs.files import local_files  # it needs a package that other benches do without
+    from coord.hosts.certs.files import local_files  # it needs a package that other benches do without
 
     files = local_files(directory)
     os.environ |= {CA: str(files.ca), CERTIFICATE: str(files.certificate), KEY: str(files.key)}

@@ -18,8 +18,8 @@ from bare_clients import PASSWORD, BareClient, NativeClient, Refused, Values
 from coord import limits
 from coord.codec import array_head, encode
 from coord.etcd.encoding.protobuf import write
+from coord.protocol.access.passwords import hash_password
 from coord.protocol.ops import Method, Op
-from coord.protocol.passwords import hash_password
 
 LEASE = 7
 ALL = (b"k/", b"k0")

@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Final
 
 from coord import __version__
-from coord.tools.dev.cluster import PORT_STEP
+from coord.cli.commands.nodes.dev.cluster import PORT_STEP
 from scripts import debian_package
 from scripts.needs import DOWNLOAD, ROOT
 

@@ -9,11 +9,11 @@ import pytest
 
 from coord import errors
 from coord.errors import Kind, kind_of
+from coord.explain.uncoded_reasons import translated
 from coord.node.identity.hello_check import ANOTHER_DIRECTORY, RUNS_ON_A_COPY
 from coord.node.identity.keyring import _NO_CERTIFICATE
 from coord.node.peers.replicator import _NODE_FAILED, _NODE_STOPS, NO_LONGER_A_MEMBER
 from coord.node.writes.audit import _BREAKS_LOCK, _WITH_FENCE
-from coord.observe.explain.uncoded_reasons import translated
 from coord.protocol.clock_skew import AHEAD, BEHIND, offset_s_in, skew_warning
 from coord.raft.election import _HEARS_LEADER
 from coord.reasons import ReasonCode
@@ -121,13 +121,13 @@ WRITTEN = {
     "node/storage/archiver.py": ["^the archive.* lacks"],
     "node/writes/audit.py": [", to break the lock X with fence "],
     "node/writes/forwarder.py": ["^etcdserver: leader changed: the link to the leader broke"],
-    "observe/explain/questions.py": [
+    "explain/questions.py": [
         r"^The logs have only some of the writes, so a later change may be missing\.$",
         "^No line tells how that {} was lost$",
     ],
     "protocol/check.py": ["^coord: a lease id must be "],
     "protocol/clock_skew.py": ["^its clock is X s X ", "^ahead of$", "^behind$"],
-    "protocol/user_limits.py": ["^coord: too many requests: user X"],
+    "protocol/access/user_limits.py": ["^coord: too many requests: user X"],
     "raft/election.py": ["^it hears the leader"],
     "server/tls/client_certificates.py": ["^the certificate of a program "],
     "transport/http.py": ["takes only TLS", "wants a certificate", "takes no certificate"],

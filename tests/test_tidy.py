@@ -9,6 +9,7 @@ import ast
 import re
 import subprocess
 import sys
+from collections import Counter
 from collections.abc import Iterable, Iterator
 from graphlib import TopologicalSorter
 from pathlib import Path
@@ -24,13 +25,14 @@ SOURCE = ROOT / "src" / "coord"
 
 LAYERS = (
     {"cli", "testing", "api_types"},
-    {"tools"},
+    {"hosts", "copying"},
+    {"declared_users", "command_base"},
     {"server"},
     {"etcd"},
     {"node", "client"},
     {"store"},
     {"wal", "mvcc"},
-    {"raft"},
+    {"raft", "explain"},
     {"protocol", "observe"},
     {"transport"},
     {"loops"},
@@ -90,32 +92,46 @@ OF_CLIENTS = {
     "system",
 }
 """The only packages that the client may load, because it runs in other people's programs."""
+BEHIND_COMMANDS = {"hosts", "copying", "declared_users", "command_base"}
+"""The packages that do the work of commands, apart from their flags and output."""
+BESIDE_COMMANDS = (
+    "cli.guardian.",
+    "cli.daemon_status",
+    "cli.commands.monitoring.explain.",
+    "cli.commands.monitoring.mixed_clusters",
+    "cli.commands.monitoring.perf_load",
+    "cli.commands.nodes.dev.",
+    "cli.commands.services.addresses",
+    "cli.commands.services.dns.",
+    "cli.commands.services.render.",
+)
+"""The same for work that stands beside its command. There, only `command.py` and `dev_screen.py` face the user."""
 RUNNING_NODES = {
     "cli.commands.nodes.serve",
     "cli.commands.nodes.etcd",
     "cli.commands.nodes.kubernetes",
-    "tools.kubernetes.pod",
+    "hosts.kubernetes.pod",
     "cli.commands.hosts.setup",
-    "tools.setup.checks",
-    "tools.setup.copies",
-    "tools.recovery_check",
-    "tools.earlier_revisions",
-    "tools.setup.exchange",
-    "tools.setup.layout",
-    "tools.setup.membership",
-    "tools.setup.host",
-    "tools.setup.process",
-    "tools.setup.renumber",
+    "hosts.setup.checks",
+    "hosts.setup.copies",
+    "hosts.recovery_check",
+    "hosts.earlier_revisions",
+    "hosts.setup.exchange",
+    "hosts.setup.layout",
+    "hosts.setup.membership",
+    "hosts.setup.host",
+    "hosts.setup.process",
+    "hosts.setup.renumber",
     "cli.commands.hosts.renumber",
-    "tools.setup.leaving",
-    "tools.setup.removal",
+    "hosts.setup.leaving",
+    "hosts.setup.removal",
     "cli.commands.hosts.leave",
-    "tools.setup.recovery",
-    "tools.setup.saved",
-    "tools.setup.steps",
-    "tools.setup.systemd",
-    "tools.mirror.grpc_client",
-    "cli.output.dev_screen",
+    "hosts.setup.recovery",
+    "hosts.setup.saved",
+    "hosts.setup.steps",
+    "hosts.setup.systemd",
+    "copying.mirror.grpc_client",
+    "cli.commands.nodes.dev.dev_screen",
     "cli.commands.hosts.upgrade.command",
     "cli.commands.hosts.upgrade.large_values",
     "cli.commands.backups.import_export.to_etcd_file",
@@ -135,21 +151,21 @@ RUNNING_NODES = {
     "cli.commands.backups.recover",
     "cli.commands.backups.snapshot.restore",
     "cli.commands.backups.snapshot.upload",
-    "tools.importer.etcd_snapshot",
-    "tools.importer.users",
-    "tools.importer.running_etcd",
-    "cli.commands.monitoring.explain",
-    "tools.dev.explanations",
-    "tools.logs.console",
-    "tools.logs.journal",
-    "tools.logs.nodes",
-    "tools.blame.answer",
-    "tools.blame.ends",
-    "tools.blame.live",
-    "tools.blame.own_releases",
-    "tools.blame.search",
-    "tools.blame.sentences",
-    "tools.logs.text",
+    "copying.importer.etcd_snapshot",
+    "copying.importer.users",
+    "copying.importer.running_etcd",
+    "cli.commands.monitoring.explain.command",
+    "cli.commands.nodes.dev.explanations",
+    "cli.commands.monitoring.explain.log_sources.console",
+    "cli.commands.monitoring.explain.log_sources.journal",
+    "cli.commands.monitoring.explain.log_sources.nodes",
+    "cli.commands.monitoring.explain.key_history.answer",
+    "cli.commands.monitoring.explain.key_history.ends",
+    "cli.commands.monitoring.explain.key_history.live",
+    "cli.commands.monitoring.explain.key_history.own_releases",
+    "cli.commands.monitoring.explain.key_history.search",
+    "cli.commands.monitoring.explain.key_history.sentences",
+    "cli.commands.monitoring.explain.report",
 }
 """Commands that run nodes or work on their files, and so may load more than a client."""
 
@@ -164,16 +180,16 @@ HOMES = {
     "cbor2": {"codec"},
     "click": {"cli"},
     "cronsim": {"client"},
-    "cryptography": {"tools"},
-    "dns": {"tools"},
+    "cryptography": {"hosts"},
+    "dns": {"cli.commands.services.dns.command"},
     "h11": {"transport", "etcd"},
-    "h2": {"tools"},
-    "jinja2": {"tools"},
+    "h2": {"copying"},
+    "jinja2": {"cli.commands.services.render.command"},
     "lmdb": {"store"},
-    "orjson": {"observe", "etcd", "node", "tools"},
+    "orjson": {"observe", "explain", "etcd", "node", "copying", "cli.commands.monitoring.explain.command"},
     "pytest": {"testing"},
     "structlog": {"observe"},
-    "trio": {"transport", "loops", "etcd", "node", "server", "client", "cli", "tools", "testing"},
+    "trio": {"transport", "loops", "etcd", "node", "server", "client", "cli", "hosts", "testing"},
     "trio_websocket": {"transport"},
     "websockets": {"transport"},
     "wsproto": {"transport"},
@@ -183,6 +199,7 @@ HOMES = {
 FILE_LINES_MAX = 1200
 """An alarm: a longer file probably holds two ideas. Never cut a file just to fit."""
 FUNCTION_LINES_MAX = 100
+FOLDER_FILES_MAX = 25
 
 RETIRED_WORDS = {
     "read rounds?": "ReadIndex round",
@@ -212,16 +229,16 @@ CLASSIFIERS = {
     "errors.kind_of": "the errors of coord and etcd",
     "etcd.status._text_of": "coord's errors, for the clients of etcd",
     "node.snapshots.receiver.rejection_of": "the refusal of a snapshot",
-    "observe.explain.uncoded_reasons": "the logs of releases whose reasons have no code",
+    "explain.uncoded_reasons": "the logs of releases whose reasons have no code",
     "loops.on_asyncio.scopes": "anyio's cancellations",
     "store.lmdb.env.translate": "the errors of LMDB",
-    "tools.bucket.answers": "the errors of obstore",
-    "tools.bucket.failures": "the answers of object storage",
+    "copying.bucket.answers": "the errors of obstore",
+    "copying.bucket.failures": "the answers of object storage",
     "testing.async_fixtures": "the errors of libraries that need asyncio",
-    "tools.kubernetes.advice": "the advice for hosts, also in the refusals of other members",
-    "tools.logs.journal": "the messages of systemd",
-    "tools.setup.renumber._lacks_quorum": "the page /readyz",
-    "tools.setup.keys.is_key_refused": "the refusal of a handshake",
+    "hosts.kubernetes.advice": "the advice for hosts, also in the refusals of other members",
+    "cli.commands.monitoring.explain.log_sources.journal": "the messages of systemd",
+    "hosts.setup.renumber._lacks_quorum": "the page /readyz",
+    "hosts.setup.keys.is_key_refused": "the refusal of a handshake",
     "transport.tls.context._load_certificate": "the reasons of OpenSSL",
     "transport.tls.socket": "the reasons of OpenSSL",
 }
@@ -235,10 +252,10 @@ ERROR_TEXT = re.compile(
 """How the text of an error or of an event's reason is written."""
 
 SLEEPERS = {
-    "tools.wait": "the pause between two tries",
+    "command_base.wait": "the pause between two tries",
     "cli.commands.keys.lease": "the time between two renewals",
-    "tools.guardian.launcher": "the end of a process",
-    "tools.setup.membership": "a random pause, which parts two commands that want one name",
+    "cli.guardian.launcher": "the end of a process",
+    "hosts.setup.membership": "a random pause, which parts two commands that want one name",
 }
 """The only modules of commands that block in a sleep, and what for."""
 
@@ -307,6 +324,25 @@ def test_every_package_has_its_layer() -> None:
     assert {module.package for module in MODULES} - {"", "__main__"} <= known
 
 
+def test_no_folder_of_the_source_or_of_its_tests_has_too_many_files() -> None:
+    """A reader can take in a short listing. Give some files that share a subject a folder of their own."""
+    roots = [SOURCE, *(ROOT / "tests" / package for package in set().union(*LAYERS))]
+    files = [path for root in roots for path in root.rglob("*") if path.is_file() and path.suffix != ".pyc"]
+    sizes = Counter(str(path.parent.relative_to(ROOT)) for path in files)
+    assert not {folder: size for folder, size in sizes.items() if size > FOLDER_FILES_MAX}
+
+
+def test_every_package_introduces_itself() -> None:
+    """Its docstring says in one line what it holds, and then where a reader should begin."""
+    texts = {module.path: module.text for module in MODULES}
+    wrong = [
+        str(folder.relative_to(ROOT))
+        for folder in sorted({path.parent for path in texts})
+        if "\n\n" not in (ast.get_docstring(ast.parse(texts.get(folder / "__init__.py", ""))) or "")
+    ]
+    assert not wrong, "\n".join(wrong)
+
+
 def test_a_package_imports_only_from_lower_layers() -> None:
     lowest = len(LAYERS) - 1
     known = set().union(*LAYERS)
@@ -352,8 +388,8 @@ def test_the_client_and_its_commands_import_nothing_of_the_server() -> None:
             "": OF_CLIENTS | {"client", "api_types"},
             "api_types": OF_CLIENTS | {"client"},
             "client": OF_CLIENTS | {"client"},
-            "cli": OF_CLIENTS | {"client", "cli", "tools"},
-            "tools": OF_CLIENTS | {"client", "tools"},
+            "cli": OF_CLIENTS | BEHIND_COMMANDS | {"client", "cli"},
+            **dict.fromkeys(BEHIND_COMMANDS, OF_CLIENTS | BEHIND_COMMANDS | {"client"}),
         }.get(module.package)
         if allowed is None or module.name in RUNNING_NODES:
             continue
@@ -435,7 +471,8 @@ def test_the_engines_of_commands_print_nothing() -> None:
     wrong = [
         module.at(node)
         for module in MODULES
-        if module.package == "tools"
+        if module.package in BEHIND_COMMANDS or module.name.startswith(BESIDE_COMMANDS)
+        if module.path.name not in {"command.py", "dev_screen.py"}
         for node in module.nodes
         if isinstance(node, ast.Name | ast.Attribute) and ast.unparse(node) in {"print", "sys.stdout", "sys.stderr"}
     ]
@@ -444,7 +481,7 @@ def test_the_engines_of_commands_print_nothing() -> None:
 
 def commands_with(pattern: str) -> set[str]:
     """Return the modules of commands whose text has the pattern."""
-    return {one.name for one in MODULES if one.package in {"cli", "tools"} and re.search(pattern, one.text)}
+    return {one.name for one in MODULES if one.package in {"cli", *BEHIND_COMMANDS} and re.search(pattern, one.text)}
 
 
 def test_commands_do_not_reach_into_the_driver_of_a_client() -> None:
@@ -478,7 +515,7 @@ def test_only_a_held_lock_writes_its_own_fields() -> None:
     wrong = [
         f"{module.at(node)}: {ast.unparse(node)}"
         for module in MODULES
-        if module.package in {"client", "cli", "tools"}
+        if module.package in {"client", "cli", *BEHIND_COMMANDS}
         for node in written(module.nodes)
         if node.attr in of_held and re.match("_[a-z]", node.attr) and ast.unparse(node.value) != "self"
     ]
@@ -493,14 +530,14 @@ def test_commands_share_one_way_to_wait_and_one_to_ask() -> None:
 def test_commands_share_one_way_to_save_a_profile() -> None:
     """It warns if the nodes would refuse the profile. Those of a host and of the chart know the nodes' settings."""
     assert commands_with(r"\b(render|update)_profile\(") == {
-        "cli.saving_profiles",
-        "cli.user_profile",  # the hidden file in which a new password waits
-        "tools.profile_file",
+        "cli.commands.users.saving_profiles",
+        "cli.commands.users.user_profile",  # the hidden file in which a new password waits
+        "hosts.profile_edits",
         "cli.commands.hosts.setup",
-        "tools.setup.steps",
-        "tools.setup.renumber",
-        "tools.kubernetes.ca",
-        "tools.kubernetes.teams",
+        "hosts.setup.steps",
+        "hosts.setup.renumber",
+        "hosts.kubernetes.ca",
+        "hosts.kubernetes.teams",
     }
 
 
@@ -515,7 +552,7 @@ def test_only_the_plugin_knows_pytest() -> None:
 def test_cryptography_is_imported_lazily_and_only_by_the_certificate_tools() -> None:
     """cryptography is an extra, and slow to load: nodes, clients and other commands do without it."""
     users = {module.name for module in MODULES for _, name in imports(module) if name.startswith("cryptography")}
-    assert {name.rpartition(".")[0] for name in users - {"tools.certs"}} == {"tools.certs"}
+    assert {name.rpartition(".")[0] for name in users - {"hosts.certs"}} == {"hosts.certs"}
     assert "cryptography" not in loaded_by("import coord.cli.commands.users.cert")
 
 
@@ -541,7 +578,8 @@ def test_each_library_is_imported_only_by_its_own_packages() -> None:
         f"{module.at(node)}: {library} belongs to {', '.join(sorted(HOMES[library]))}"
         for module in MODULES
         for node, name in imports(module)
-        if (library := name.partition(".")[0]) in HOMES and module.package not in HOMES[library]
+        if (library := name.partition(".")[0]) in HOMES
+        if not any(f"{module.name}.".startswith(f"{home}.") for home in HOMES[library])
     ]
     assert not wrong, "\n".join(wrong)
 
@@ -749,7 +787,9 @@ def test_every_event_is_logged_with_the_fields_of_the_catalogue() -> None:
 
 
 def test_every_event_of_the_catalogue_is_logged_somewhere() -> None:
-    logged = {text for module in outside("observe.events", "tools.dev.log_format") for _, text in strings(module)}
+    logged = {
+        text for module in outside("observe.events", "cli.commands.nodes.dev.log_format") for _, text in strings(module)
+    }
     assert not sorted(CATALOGUE.keys() - logged)
 
 

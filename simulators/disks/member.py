@@ -16,8 +16,8 @@ from attrs import evolve, frozen
 from coord.node.identity.hello_check import LocalView, Responder, boot_id_of, check_hello, recheck_hello
 from coord.protocol.entries import Member as Row
 from coord.protocol.peer.hello import Hello, Refusal, RefusalCode
+from coord.protocol.peer.release import OWN
 from coord.protocol.peer.rollback_evidence import EntryId, RollbackEvidence
-from coord.protocol.release import OWN
 from coord.raft.log import RaftLog
 from coord.raft.options import RaftOptions
 from coord.raft.state import State

@@ -58,8 +58,8 @@ for each of its holders. Each field needs this:
 - `closed_on`, `was_renewed`: a line in the logs that says so.
 
 A total must say "at least", or count all such writes. A revision for the last values needs a reservation, and no logged
-compaction may have passed it. In an entry with several losses, each write needs its own time. `tests/tools/blame/`
-checks the counts and revisions that come from the history.
+compaction may have passed it. In an entry with several losses, each write needs its own time.
+`tests/cli/commands/monitoring/explain/key_history/` checks the counts and revisions that come from the history.
 
 With whole logs, the judge asks about each loss and each delete of a range, as `--lock`, `--service` and `--key` do. The
 answer must have the operation, the holder and the actor, and must name refused renewals as the cause. For a holder that

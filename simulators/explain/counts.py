@@ -10,9 +10,9 @@ from collections.abc import Iterator, Sequence
 from math import inf
 from typing import Final
 
-from coord.observe.explain.event import show_second
-from coord.observe.explain.facts import Facts
-from coord.observe.explain.incident import Incident
+from coord.explain.event import show_second
+from coord.explain.facts import Facts
+from coord.explain.incident import Incident
 from simulators.explain.ground_truth import Truth
 from simulators.explain.record import Line
 

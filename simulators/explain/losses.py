@@ -10,9 +10,9 @@ from collections.abc import Iterator, Sequence
 from math import inf
 from typing import Final
 
-from coord.observe.explain.facts import Actor, Cause, Facts, How, Loss, Why
-from coord.observe.explain.incident import Incident
-from coord.observe.explain.questions import Question
+from coord.explain.facts import Actor, Cause, Facts, How, Loss, Why
+from coord.explain.incident import Incident
+from coord.explain.questions import Question
 from simulators.explain.ground_truth import DOWN, NETWORK, Fact, Truth
 from simulators.explain.holders import TTL_S
 from simulators.explain.record import Action

@@ -11,14 +11,14 @@ from typing import Any, cast
 from attrs import define, field
 
 from coord.client.connection.endpoints import parse_endpoints
+from coord.command_base.errors import CommandError
+from coord.copying.mirror import engine
+from coord.copying.mirror.changes import TxnLimits
+from coord.copying.mirror.checkpoint import CHECKPOINTS, Checkpoint
+from coord.copying.mirror.json_client import Cluster, Json, MirrorError, Stream, text
+from coord.copying.mirror.key_filter import KeyMapping
 from coord.errors import Compacted
 from coord.limits import MIB
-from coord.tools.errors import CommandError
-from coord.tools.mirror import engine
-from coord.tools.mirror.changes import TxnLimits
-from coord.tools.mirror.checkpoint import CHECKPOINTS, Checkpoint
-from coord.tools.mirror.json_client import Cluster, Json, MirrorError, Stream, text
-from coord.tools.mirror.key_filter import KeyMapping
 
 
 class Stopped(Exception):

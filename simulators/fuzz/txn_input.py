@@ -7,7 +7,7 @@ import random
 import sys
 
 from coord.cli.commands.keys.txn import read_transaction
-from coord.tools.errors import CommandError
+from coord.command_base.errors import CommandError
 
 _PARTS = (
     ('value("k") = "a b"', 'mod(`k`) > "1"'),

@@ -42,7 +42,7 @@ MUTANTS: Final = (
                 "    if False:\n        with suppress",
             ),
             Patch("coord.etcd.services.auth", "    if not password:\n", "    if False:\n"),
-            Patch("coord.protocol.passwords", "bool(text and secret)", "bool(text)"),
+            Patch("coord.protocol.access.passwords", "bool(text and secret)", "bool(text)"),
         ),
         SEEDS_MAX,
         finds="the password '' was let in",

@@ -17,8 +17,8 @@ def _mutant(name: str, rule: str, test: str, *patches: tuple[str, str, str]) -> 
 _SCOPES: Final = "coord.loops.on_asyncio.scopes"
 _STREAMS: Final = "tests/etcd/test_slow_streams.py::"
 _TXN: Final = "tests/cli/commands/keys/test_txn.py::test_random_extra_input_is_obeyed_or_refused"
-_MIRROR: Final = "tests/tools/mirror/test_json_client.py::"
-_ASYNCIO: Final = "tests/client/test_asyncio.py::"
+_MIRROR: Final = "tests/copying/mirror/test_json_client.py::"
+_ASYNCIO: Final = "tests/client/environments/test_asyncio.py::"
 _WAITS: Final = "tests/node/locks/test_waits.py::"
 
 MUTANTS: Final = (
@@ -152,25 +152,25 @@ MUTANTS: Final = (
         "trust a watch after a compaction",
         "etcd",
         _MIRROR + "test_no_compaction_hides_a_delete",
-        ("coord.tools.mirror.engine", "kept=whole)", "kept=whole + 1 if whole < self.lag.newest else 0)"),
+        ("coord.copying.mirror.engine", "kept=whole)", "kept=whole + 1 if whole < self.lag.newest else 0)"),
     ),
     _mutant(
         "resume a mirror without verifying its target",
         "etcd",
         _MIRROR + "test_no_compaction_hides_a_delete",
-        ("coord.tools.mirror.verification", "        if found:\n", "        if False:\n"),
+        ("coord.copying.mirror.verification", "        if found:\n", "        if False:\n"),
     ),
     _mutant(
         "let a page jump to its full size",
         "etcd",
         _MIRROR + "test_pages_stay_small_and_shrink_after_a_timeout",
-        ("coord.tools.mirror.json_client", "self.keys + max(self.keys // 8, 1), ", ""),
+        ("coord.copying.mirror.json_client", "self.keys + max(self.keys // 8, 1), ", ""),
     ),
     _mutant(
         "give up after a page times out",
         "etcd",
         _MIRROR + "test_pages_stay_small_and_shrink_after_a_timeout",
-        ("coord.tools.mirror.json_client", "            except MirrorError:\n", "            except ():\n"),
+        ("coord.copying.mirror.json_client", "            except MirrorError:\n", "            except ():\n"),
     ),
 )
 

@@ -8,8 +8,8 @@ import trio
 
 from coord.client.client import Client
 from coord.errors import CoordError, ResourceExhausted
+from coord.protocol.access.user_limits import KEEP
 from coord.protocol.ops import Op
-from coord.protocol.user_limits import KEEP
 from coord.testing.cluster import Cluster
 from simulators.nodes.auth import LIMITED, TRUSTED
 from simulators.nodes.clients import Caller

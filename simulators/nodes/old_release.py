@@ -28,7 +28,7 @@ from coord.codec import decode
 from coord.errors import AnswerGone
 from coord.mvcc import quotas
 from coord.mvcc.leases import table as leases
-from coord.protocol.release import known_by
+from coord.protocol.peer.release import known_by
 from coord.testing.checks.ledger import Ledger
 from coord.testing.cluster import Cluster
 from coord.testing.sim.backend import SimState

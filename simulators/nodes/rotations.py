@@ -17,7 +17,7 @@ from attrs import define, field
 from coord.errors import ConfigError
 from coord.node.node import Node
 from coord.node.trust.ca_rotation import CaRotation
-from coord.protocol.ca_state import CaState, Phase
+from coord.protocol.access.ca_state import CaState, Phase
 from coord.protocol.ops import Method
 from coord.testing.sim.node import SimHost
 from simulators.nodes.operator import Operator

@@ -13,7 +13,7 @@ from coord import __version__
 from coord.node.node import Node
 from coord.protocol.entries import encode_version
 from coord.protocol.features import NEWEST, RELEASES
-from coord.protocol.release import Release
+from coord.protocol.peer.release import Release
 
 NEXT: Final = NEWEST + 1
 """An invented cluster version without new formats. It gives a cluster something to lower, and members to refuse."""

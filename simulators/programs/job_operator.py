@@ -17,10 +17,10 @@ from coord.client.recipes.runner.aio import run
 from coord.client.txn import create_revision
 from coord.client.work_keys import catalog
 from coord.client.work_keys.catalog import Catalog
+from coord.copying.importer.batch import sparing_puts
 from coord.errors import CoordError
 from coord.limits import ALLOWANCE_BYTES_MIN, QUOTA_BACKEND_BYTES_DEFAULT
 from coord.testing.cluster import Cluster
-from coord.tools.importer.batch import sparing_puts
 from coord.types import KeyValue
 from simulators.programs.job_programs import JobObserver
 from simulators.programs.recipe_programs import EFFECT

@@ -72,10 +72,10 @@ from coord.client.responses import (
 )
 from coord.client.sync.watch import BlockingWatch
 from coord.client.txn import Compare, Key, Operation, Subject
+from coord.protocol.access.user_limits import LimitUse
 from coord.protocol.connections import Connection
 from coord.protocol.entries import Member
 from coord.protocol.ops import Op
-from coord.protocol.user_limits import LimitUse
 from coord.types import (
     AlarmType,
     CompareResult,

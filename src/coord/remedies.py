@@ -13,7 +13,7 @@ from typing import Any, Self
 
 
 class Remedy(Enum):
-    """What a message advises. `tools/kubernetes/advice.py` has the equivalent of each one for a pod."""
+    """What a message advises. `hosts/kubernetes/advice.py` has the equivalent of each one for a pod."""
 
     ADD_MEMBER = auto()
     CHECK_DATA_DIR = auto()

@@ -9,7 +9,7 @@ import pytest
 
 from coord.cli.confirmation import check_can_confirm, confirm
 from coord.cli.flags import Flag, parse
-from coord.tools.errors import CommandError
+from coord.command_base.errors import CommandError
 
 Capture = pytest.CaptureFixture[str]
 

@@ -26,8 +26,8 @@ from coord.cli.flags import (
     text_value,
 )
 from coord.cli.global_flags import settings_of
+from coord.command_base.errors import CommandError
 from coord.text.quoting import quote, quote_char, unquote
-from coord.tools.errors import CommandError
 
 FLAGS = (
     Flag("prefix", ""),

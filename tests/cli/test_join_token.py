@@ -10,8 +10,8 @@ import textwrap
 import pytest
 
 from coord.cli.join_token import find_token, read_token
-from coord.protocol.invites import Token
-from coord.tools.errors import CommandError
+from coord.command_base.errors import CommandError
+from coord.protocol.access.invites import Token
 
 TOKEN = Token("n2", 1, bytes(range(16)), bytes(range(32)), ["10.0.0.1:7379", "10.0.0.2:7379"], 0)
 TEXT = TOKEN.text()

@@ -18,7 +18,7 @@ from coord.config import OPTIONS
 from coord.config.etcd.flags import NAMES
 from coord.errors import ConnectionFailed
 from coord.observe.event_spec import clip
-from coord.protocol.invites import Token
+from coord.protocol.access.invites import Token
 from coord.text.redaction import hide_login, redact
 from tests.cli.runners import clean_environ, run_here
 from tests.cli.test_command import commands

@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 import coord
-from coord.tools.guardian.process import kill
+from coord.cli.guardian.process import kill
 from tests.cli.commands.locks.test_queue_work import is_running
 from tests.cli.runners import SOURCE, clean_environ
 

@@ -8,9 +8,9 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 
 from bench.launcher import until
-from coord.observe.explain.explainer import Explainer
-from coord.tools.logs.files import read_logs
-from coord.tools.logs.lines import LineReader
+from coord.cli.commands.monitoring.explain.log_sources.files import read_logs
+from coord.cli.commands.monitoring.explain.log_sources.lines import LineReader
+from coord.explain.explainer import Explainer
 from tests.integration.processes import ProcessCluster
 
 from .control_plane import ControlPlane, control_plane

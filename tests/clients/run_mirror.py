@@ -13,7 +13,7 @@ from pathlib import Path
 
 from bench.launcher import free_port, until
 from coord.client.connection.endpoints import parse_endpoints
-from coord.tools.mirror.json_client import Cluster
+from coord.copying.mirror.json_client import Cluster
 from tests.integration import test_import_running_etcd
 from tests.integration.certificates import Files
 from tests.integration.mirrors import TIMEOUT_S, Side, emptied, interval, mirror, run, text, wait_equal

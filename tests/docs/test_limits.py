@@ -44,7 +44,7 @@ ROWS = {
     "users": "USERS_MAX",
     "roles": "USERS_MAX",
     "the name of a user": "USER_NAME_BYTES_MAX",
-    "a password |": "protocol.passwords:PASSWORD_BYTES_MAX LOGIN_PASSWORD_LENGTH_MAX",
+    "a password |": "protocol.access.passwords:PASSWORD_BYTES_MAX LOGIN_PASSWORD_LENGTH_MAX",
     "the permissions": "PERMISSIONS_MAX",
     "the certificates": "USER_KEYS_MAX",
     "the requests of one user": "USER_WAITING_MAX USER_WAITING_BYTES_MAX",
@@ -70,7 +70,7 @@ ROWS = {
     "a handshake": "HANDSHAKE_TIMEOUT_S HTTP_HEAD_BYTES_MAX",
     "a value on standard input": "cli.stdin:VALUE_BYTES_MAX",
     "a configuration file": "config.load:_FILE_BYTES_MAX",
-    "a file for `coord apply`": "tools.users.declaration:FILE_BYTES_MAX",
+    "a file for `coord apply`": "declared_users.declaration:FILE_BYTES_MAX",
     "a profile": "client.connection.profile:_FILE_BYTES_MAX",
     "the addresses of": "files.host_files:SEEDS_MAX",
 }

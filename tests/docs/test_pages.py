@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from coord.config import OPTIONS, ServeConfig, load
-from coord.protocol.release import known_by
+from coord.protocol.peer.release import known_by
 from docs.make import PAGES as MADE
 
 ROOT = Path(__file__).parents[2]

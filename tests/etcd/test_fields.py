@@ -21,8 +21,8 @@ from coord.etcd.encoding.schema import ENUMS, MESSAGES, Field
 from coord.etcd.json_paths import PATHS
 from coord.etcd.services.handler_table import HANDLERS
 from coord.etcd.services.unary import UNARY_CALLS
+from coord.protocol.access.passwords import DUMMY_HASH
 from coord.protocol.ops import Method, Op
-from coord.protocol.passwords import DUMMY_HASH
 from coord.protocol.requests import SHAPES
 
 from .rig import Rig

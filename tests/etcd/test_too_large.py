@@ -7,9 +7,9 @@ import gzip
 import orjson
 import pytest
 
+from coord.explain.explainer import Explainer
 from coord.limits import FRAME_BYTES_MAX, MAX_REQUEST_BYTES_DEFAULT, MIB
 from coord.node.node import Node
-from coord.observe.explain.explainer import Explainer
 from coord.testing.sim.node import SimHost
 from tests.node.conftest import play
 

@@ -13,8 +13,8 @@ from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 from coord.client.connection.profile import Profile, read_profile, render_profile
 from coord.files.host_files import HostFiles
-from coord.tools.certs.cluster_ca import new_ca, new_host_key, sign_node, sign_root
-from coord.tools.certs.issue import make_ca, make_client, new_key
+from coord.hosts.certs.cluster_ca import new_ca, new_host_key, sign_node, sign_root
+from coord.hosts.certs.issue import make_ca, make_client, new_key
 from coord.transport.tls.der import key_in
 
 

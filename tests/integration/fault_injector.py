@@ -10,7 +10,7 @@ from collections import Counter
 from collections.abc import Callable
 from pathlib import Path
 
-from coord.tools.dev.fault_proxy import LinkFault
+from coord.cli.commands.nodes.dev.fault_proxy import LinkFault
 
 from .cluster import NodeProcess
 from .faults import CUT, HEALTHY, SILENT

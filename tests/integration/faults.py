@@ -2,7 +2,7 @@
 
 The flags of all nodes must be equal, so each node has one advertised peer URL, with one relay behind it. A relay learns
 from the hello who dials, or under TLS from the kernel. So a fault can affect a single directed link; see
-`coord.tools.dev.fault_proxy`.
+`coord.cli.commands.nodes.dev.fault_proxy`.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ import trio
 from attrs import define, field
 
 from bench.launcher import free_port
-from coord.tools.dev.fault_proxy import LinkFault, Relay, _Connection, _InjectedReset
+from coord.cli.commands.nodes.dev.fault_proxy import LinkFault, Relay, _Connection, _InjectedReset
 
 from .cluster import NodeProcess
 

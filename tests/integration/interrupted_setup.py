@@ -12,7 +12,7 @@ import coord.server.main  # noqa: F401  # loaded once for all runs
 from coord.cli.commands.hosts import setup
 from coord.cli.main import main
 from coord.client.sync.client import BlockingClient
-from coord.tools.setup import exchange, steps, systemd
+from coord.hosts.setup import exchange, steps, systemd
 
 ROOT = Path(sys.argv[1])
 KILLED = 99

@@ -14,9 +14,9 @@ from itertools import count
 from typing import Any
 
 from coord.cli.main import main
+from coord.copying.importer import batch
+from coord.copying.mirror.json_client import Cluster
 from coord.protocol.ops import Op
-from coord.tools.importer import batch
-from coord.tools.mirror.json_client import Cluster
 
 
 def run(name: str, moment: str, *words: str) -> int:

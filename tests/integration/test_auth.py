@@ -22,7 +22,7 @@ import coord
 from bench.launcher import until
 from coord.errors import ApiError, InvalidArgument, PermissionDenied, PutsFailed, Unauthenticated
 from coord.etcd.encoding.protobuf import read, write
-from coord.protocol.passwords import RESET_FILE
+from coord.protocol.access.passwords import RESET_FILE
 from tests.cli.runners import clean_environ, run_here
 
 from .certificates import Files

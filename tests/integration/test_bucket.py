@@ -26,11 +26,11 @@ import coord
 from bench.launcher import Server, free_port, until
 from bench.seaweedfs import BUCKET, SECRET, store_at, variables
 from coord.cli.commands.backups.snapshot.bucket import Stored
+from coord.command_base.errors import CommandError
+from coord.copying.bucket.names import backups_among, name_for
 from coord.errors import Compacted, LockLost
 from coord.limits import MIB
 from coord.protocol.cluster_ids import restored_id
-from coord.tools.bucket.names import backups_among, name_for
-from coord.tools.errors import CommandError
 from tests.backup_unit import command_of_unit
 from tests.cli.runners import run_here
 from tests.docs.test_examples import examples
@@ -225,8 +225,8 @@ def test_each_failure_gets_one_sentence(filled: Server, port: int, monkeypatch: 
     fails(f"verify {ROOT}/a/", "do not permit this operation", variables(port, "writer"))
     assert "contains no backup" in run("snapshot", "verify", f"{ROOT}/empty/")[1]
     assert "it does not exist" in run("snapshot", "verify", f"{ROOT}/missing")[1]
-    monkeypatch.setattr("coord.tools.bucket.storage.SILENCE_S", 0.3)
-    monkeypatch.setattr("coord.tools.bucket.storage.RETRY_S", 1.0)
+    monkeypatch.setattr("coord.copying.bucket.storage.SILENCE_S", 0.3)
+    monkeypatch.setattr("coord.copying.bucket.storage.RETRY_S", 1.0)
     fails(f"save {ROOT}/a/", "does not answer", variables(free_port()))
     with socket.create_server(("127.0.0.1", 0)) as silent:
         began = time.monotonic()

@@ -24,7 +24,7 @@ from .test_registered_keys import certificate, put
 pytestmark = pytest.mark.slow
 OLD_CA = """
 import runpy
-from coord.tools.certs import cluster_ca as ca
+from coord.hosts.certs import cluster_ca as ca
 ca.new_ca = lambda: ca._texts(ca.make_ca(ca.datetime.now(ca.UTC), 3650))
 runpy.run_module("coord", run_name="__main__")
 """

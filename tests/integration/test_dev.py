@@ -22,7 +22,7 @@ from typing import IO
 import pytest
 
 import coord
-from coord.tools.dev.cluster import PORT_STEP
+from coord.cli.commands.nodes.dev.cluster import PORT_STEP
 from tests.docs.test_examples import examples, run
 
 pytestmark = pytest.mark.slow

@@ -23,7 +23,7 @@ import coord
 from bench.launcher import until
 from coord.cli.main import main
 from coord.errors import CoordError
-from coord.observe.explain.event import show_time
+from coord.explain.event import show_time
 
 from .certificates import Files
 from .cluster import NodeProcess

@@ -18,10 +18,10 @@ from coord.cli.commands.backups.import_export.import_ import import_
 from coord.cli.flags import parse
 from coord.cli.global_flags import settings_of
 from coord.client.sync.client import BlockingClient
+from coord.copying.importer.batch import Batch
 from coord.errors import AnswerGone, InvalidArgument, LockLost, PermissionDenied
 from coord.etcd.encoding.protobuf import write
 from coord.protocol.features import NEWEST, RELEASES
-from coord.tools.importer.batch import Batch
 from tests.etcd.files.files import real, written
 from tests.etcd.files.test_round_trips import etcd_file
 

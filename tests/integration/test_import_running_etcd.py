@@ -17,9 +17,9 @@ import pytest
 
 import coord
 from bench.launcher import until
+from coord.copying.importer import batch
+from coord.copying.mirror.checkpoint import Checkpoint
 from coord.errors import NotFound, PermissionDenied
-from coord.tools.importer import batch
-from coord.tools.mirror.checkpoint import Checkpoint
 from tests.cli.runners import clean_environ, run_here
 
 from .mirrors import TIMEOUT_S, Side, interval, mirror, sides, text, wait_equal

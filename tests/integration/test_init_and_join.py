@@ -31,14 +31,14 @@ from bench.launcher import free_port, until
 from coord.cli.main import main
 from coord.client.connection.profile import read_profile
 from coord.client.sync.client import BlockingClient
+from coord.command_base.errors import CommandError
 from coord.config import Url
 from coord.errors import ApiError, PermissionDenied
 from coord.files.atomic_file import write_atomically
+from coord.hosts.certs.files import local_files
+from coord.hosts.setup import exchange, membership
 from coord.limits import JOIN_FAILURES_FREE
-from coord.protocol.invites import Token, parse_token
-from coord.tools.certs.files import local_files
-from coord.tools.errors import CommandError
-from coord.tools.setup import exchange, membership
+from coord.protocol.access.invites import Token, parse_token
 from coord.transport.tls.context import ServerTls, Tls
 
 pytestmark = pytest.mark.slow

@@ -7,7 +7,7 @@ import time
 
 import pytest
 
-from coord.tools.dev.fault_proxy import LinkFault
+from coord.cli.commands.nodes.dev.fault_proxy import LinkFault
 
 from .faults import CUT, HEALTHY, SILENT
 from .processes import ProcessCluster

@@ -15,7 +15,7 @@ from bench.launcher import until
 from coord.cli.main import main
 from coord.client.connection.profile import read_profile
 from coord.errors import ApiError, ConnectionFailed, DeadlineExceeded, OutcomeUnknown, Unavailable
-from coord.protocol.invites import parse_token
+from coord.protocol.access.invites import parse_token
 from tests.etcd.files.files import real, written
 
 from .cluster import NodeProcess

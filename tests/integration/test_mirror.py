@@ -12,7 +12,7 @@ from typing import Final
 import pytest
 
 from bench.launcher import until
-from coord.tools.mirror.checkpoint import Checkpoint
+from coord.copying.mirror.checkpoint import Checkpoint
 
 from .mirrors import TIMEOUT_S, Two, emptied, mirror, run, sides, text, wait_equal
 from .processes import ProcessCluster

@@ -15,14 +15,14 @@ import pytest
 import coord
 from bench.launcher import free_port, until
 from coord.client.connection.endpoints import parse_endpoints
+from coord.command_base.errors import CommandError
+from coord.copying.mirror import engine
+from coord.copying.mirror.changes import Change, TxnLimits
+from coord.copying.mirror.engine import CheckpointConflict, Mirror
+from coord.copying.mirror.json_client import Cluster, Json, MirrorError
+from coord.copying.mirror.key_filter import KeyMapping
+from coord.copying.mirror.preflight import starting_checkpoint
 from coord.errors import ResourceExhausted
-from coord.tools.errors import CommandError
-from coord.tools.mirror import engine
-from coord.tools.mirror.changes import Change, TxnLimits
-from coord.tools.mirror.engine import CheckpointConflict, Mirror
-from coord.tools.mirror.json_client import Cluster, Json, MirrorError
-from coord.tools.mirror.key_filter import KeyMapping
-from coord.tools.mirror.preflight import starting_checkpoint
 
 from .mirrors import TIMEOUT_S, Two, emptied, interval, mirror, sides, text, wait_equal
 

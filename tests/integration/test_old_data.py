@@ -15,7 +15,7 @@ from bench.launcher import free_port, until
 from coord.errors import ConnectionFailed
 from coord.limits import ARCHIVE_INTERVAL_S
 from coord.protocol.features import NEWEST
-from coord.protocol.release import known_by
+from coord.protocol.peer.release import known_by
 from tests.docs.test_runbooks import Page
 
 from .cluster import NodeProcess

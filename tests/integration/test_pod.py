@@ -11,14 +11,14 @@ from attrs import evolve, frozen
 
 import coord
 from bench.launcher import START_TIMEOUT_S, free_port, until
+from coord.command_base.errors import CommandError
 from coord.errors import InvalidArgument, PermissionDenied
-from coord.tools.errors import CommandError
-from coord.tools.kubernetes.ca import write_ca
-from coord.tools.kubernetes.jobs import Job, Values
-from coord.tools.kubernetes.release import Release
+from coord.hosts.kubernetes.ca import write_ca
+from coord.hosts.kubernetes.jobs import Job, Values
+from coord.hosts.kubernetes.release import Release
 from tests.cli.runners import clean_environ, run_here
-from tests.tools.kubernetes.fakes import FakeApi
-from tests.tools.kubernetes.test_ca import new
+from tests.hosts.kubernetes.fakes import FakeApi
+from tests.hosts.kubernetes.test_ca import new
 
 from .cluster import NodeProcess
 

@@ -13,10 +13,10 @@ import coord
 from bench.launcher import free_port, until
 from coord.cli.main import main
 from coord.client.connection.profile import read_profile
+from coord.command_base.errors import CommandError
 from coord.config import Url
 from coord.errors import ConnectionFailed
-from coord.tools.errors import CommandError
-from coord.tools.setup import exchange
+from coord.hosts.setup import exchange
 from coord.transport.tls.context import Tls
 
 from .releases import FOURTH, unpack

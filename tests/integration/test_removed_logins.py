@@ -12,9 +12,9 @@ import pytest
 
 from bench.launcher import until
 from coord.cli.main import main
+from coord.hosts.setup.steps import Setup
 from coord.node.clients import tokens
-from coord.protocol.invites import parse_token
-from coord.tools.setup.steps import Setup
+from coord.protocol.access.invites import parse_token
 from coord.transport.tls.context import Tls
 from tests.integration.test_init_and_join import WAIT_S, hosts  # noqa: F401
 

@@ -28,11 +28,11 @@ from cryptography.x509.oid import ExtendedKeyUsageOID
 import coord
 from bench.launcher import until
 from coord.errors import ConnectionFailed, CoordError
+from coord.hosts.certs.issue import make_ca
 from coord.protocol.ops import PEER_SUBPROTOCOL
 from coord.protocol.peer.hello import Hello, Purpose, Refusal, Welcome, decode_answer, encode_hello
-from coord.protocol.release import OWN
+from coord.protocol.peer.release import OWN
 from coord.server.tls.monitor import REVOKED
-from coord.tools.certs.issue import make_ca
 from coord.transport.link import LinkFailed
 from coord.transport.tls.certificate import read_certificate
 from tests.transport.helpers import open_link

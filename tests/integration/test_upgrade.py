@@ -9,7 +9,7 @@ import pytest
 import coord
 from bench.launcher import until
 from coord.protocol.features import NEWEST, RELEASES
-from coord.protocol.release import known_by
+from coord.protocol.peer.release import known_by
 from tests.cli.runners import clean_environ, run_here
 
 from .cluster import NodeProcess

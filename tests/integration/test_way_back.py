@@ -10,7 +10,7 @@ from attrs import evolve
 from bench.launcher import until
 from coord import __version__
 from coord.config import OPTIONS, Url
-from coord.tools.setup.layout import Layout, render_settings
+from coord.hosts.setup.layout import Layout, render_settings
 from tests.docs.hosts import ROOT
 
 from .releases import TODAY, Release

@@ -14,7 +14,7 @@ from coord.mvcc.auth.store import SYSTEM, Login
 from coord.node.clients import tokens
 from coord.node.membership.abandoned_joins import SILENCE_S, AbandonedJoins
 from coord.node.snapshots.receiver import SnapshotRejectedError
-from coord.protocol.invites import Token, claim_hash
+from coord.protocol.access.invites import Token, claim_hash
 from coord.protocol.ops import Method, Op
 from coord.protocol.peer.messages import Call
 from coord.testing.sim.node import SimClient, peer_url

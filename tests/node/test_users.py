@@ -12,8 +12,8 @@ from coord.limits import LOGINS_PENDING_MAX
 from coord.mvcc.auth.store import Login
 from coord.node.clients.login_throttle import WRONG_PER_S
 from coord.node.node import Node
+from coord.protocol.access.passwords import SALT_BYTES, hash_password
 from coord.protocol.ops import Method, OldPassword, Op
-from coord.protocol.passwords import SALT_BYTES, hash_password
 from coord.testing.sim.node import SimClient, SimHost, SimSettings
 from tests.node.cluster_rig import ClusterRig, play_on_cluster, until
 from tests.node.conftest import play

@@ -5,6 +5,7 @@ from typing import Any
 
 import pytest
 
+from coord.cli.commands.nodes.dev.log_format import DELAYS, format_event, is_shown
 from coord.limits import CONDITIONS_PER_EVENT_MAX, RECENT_EVENTS_BYTES_MAX
 from coord.observe.event_spec import Level
 from coord.observe.events import CATALOGUE, CONDITIONS
@@ -12,7 +13,6 @@ from coord.observe.log import Log, RecordingLog
 from coord.observe.output import MemoryOutput
 from coord.observe.recent import page
 from coord.server.tls.weak_settings import WARN_INTERVAL_S
-from coord.tools.dev.log_format import DELAYS, format_event, is_shown
 
 
 class Rig:

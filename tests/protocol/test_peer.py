@@ -48,6 +48,7 @@ from coord.protocol.peer.messages import (
     VoteReply,
     VoteRequest,
 )
+from coord.protocol.peer.release import FIRST, Release
 from coord.protocol.peer.rollback_evidence import RollbackEvidence
 from coord.protocol.peer.snapshot import (
     SnapshotChunk,
@@ -57,7 +58,6 @@ from coord.protocol.peer.snapshot import (
     decode_snapshot_frame,
     encode_snapshot_frame,
 )
-from coord.protocol.release import FIRST, Release
 
 from .cddl import Schema
 

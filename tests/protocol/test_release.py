@@ -6,7 +6,7 @@ from itertools import pairwise
 
 import pytest
 
-from coord.protocol.release import known_by, numbers_of
+from coord.protocol.peer.release import known_by, numbers_of
 
 
 def test_releases_sort_by_their_numbers() -> None:

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from coord.tools.setup import systemd
+from coord.hosts.setup import systemd
 from scripts import debian_package, release
 from scripts.needs import ROOT
 

@@ -9,13 +9,13 @@ from typing import Any
 import pytest
 from attrs import evolve
 
+from coord.explain import explainer
+from coord.explain.facts import Actor, Cause, Facts, How, Loss, Why
+from coord.explain.incident import Incident
+from coord.explain.logs import Finding
+from coord.explain.rules import holders
+from coord.explain.rules.lease_causes import Reason
 from coord.node.writes.deletion_lines import DeletionLines
-from coord.observe.explain import explainer
-from coord.observe.explain.facts import Actor, Cause, Facts, How, Loss, Why
-from coord.observe.explain.incident import Incident
-from coord.observe.explain.logs import Finding
-from coord.observe.explain.rules import holders
-from coord.observe.explain.rules.lease_causes import Reason
 from simulators.explain import sim
 from simulators.explain.claims import facts_named, untruths
 from simulators.explain.counts import contradictions

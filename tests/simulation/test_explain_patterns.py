@@ -9,13 +9,13 @@ from typing import Any
 
 import pytest
 
-from coord.observe.explain.incident import Incident
+from coord.explain.incident import Incident
 from simulators.explain.claims import Claim, _blamed
 from simulators.explain.ground_truth import WAS_REFUSED
 from simulators.explain.losses import _CLIENT, _DEEDS, _USER
-from tests.observe.test_explain_blackouts import restart
-from tests.observe.test_explain_doubt import Story
-from tests.observe.test_explain_evidence import read
+from tests.explain.rules.test_blackouts import restart
+from tests.explain.test_doubt import Story
+from tests.explain.test_evidence import read
 
 ACTOR: dict[str, Any] = {"user": "root", "client": "other1", "peer": "10.2.0.1:5000"}
 

@@ -20,8 +20,8 @@ from coord.node.startup.bootstrap import hello_of
 from coord.node.startup.flags import Flags
 from coord.protocol.entries import Member, Membership
 from coord.protocol.peer.hello import Hello, Refusal, Welcome
+from coord.protocol.peer.release import OWN
 from coord.protocol.peer.rollback_evidence import RollbackEvidence
-from coord.protocol.release import OWN
 from coord.raft.types import Configuration
 from coord.store.data_directory import Identity
 

@@ -9,7 +9,7 @@ from typing import Final
 from coord.cli.flags import Parsed
 from coord.cli.stdin import read_line
 from coord.cli.stdio import show_message
-from coord.tools.errors import CommandError
+from coord.command_base.errors import CommandError
 
 _NOT_CONFIRMED: Final = "nothing was changed"
 

@@ -14,18 +14,18 @@ from importlib.util import find_spec
 import trio
 
 import coord
+from coord.cli.daemon_status import Status
 from coord.cli.global_flags import Settings, cluster_errors
 from coord.cli.stdio import show_message
 from coord.cli.waiting import showing_warnings
 from coord.client.client import Client
 from coord.client.connection.profile_file import PROFILE_LOG
 from coord.client.recipes.outages import PAUSE_S
+from coord.command_base.errors import SHOWN_MAX, CommandError
+from coord.command_base.wait import may_pass
 from coord.errors import CoordError
 from coord.text.redaction import redact
 from coord.text.shell import for_shell
-from coord.tools.errors import SHOWN_MAX, CommandError
-from coord.tools.services.status import Status
-from coord.tools.wait import may_pass
 
 
 def require(module: str, library: str) -> None:

@@ -10,13 +10,13 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from typing import Final
 
+from coord.cli.guardian.process import descendants, kill, set_subreaper, without
 from coord.cli.signals import Interrupted, interruptible
 from coord.cli.stdio import report_ignored, show_message
+from coord.command_base.errors import CommandError
+from coord.command_base.wait import Wait
 from coord.limits import KIB
 from coord.text.quoting import quote
-from coord.tools.errors import CommandError
-from coord.tools.guardian.process import descendants, kill, set_subreaper, without
-from coord.tools.wait import Wait
 from coord.types import Event, Revision
 
 KEY_VARIABLE: Final = "COORD_WATCH_KEY"

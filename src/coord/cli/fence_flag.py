@@ -8,7 +8,7 @@ from typing import Final
 
 from coord.cli.flags import Flag, Parsed
 from coord.client.fence import KeyFence
-from coord.tools.errors import bad_arguments
+from coord.command_base.errors import bad_arguments
 
 FENCE: Final = Flag("fence", "Write only if the lock that this command runs under is still held, or else exit with 1.")
 

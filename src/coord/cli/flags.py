@@ -11,10 +11,10 @@ from typing import Any, Final
 
 from attrs import field, frozen
 
+from coord.command_base.errors import SHOWN_MAX, CommandError, bad_arguments
 from coord.text.durations import UNITS_NS, duration_ns
 from coord.text.quoting import quote, quote_char
 from coord.text.redaction import HIDDEN, hide_login, refuse_secret
-from coord.tools.errors import SHOWN_MAX, CommandError, bad_arguments
 
 _INTEGER: Final = re.compile(r"[+-]?(0[xX][0-9a-fA-F]+|0[bB][01]+|0[oO]?[0-7]+|[1-9][0-9]*|0)\Z")
 _TRUE: Final = frozenset({"1", "t", "T", "TRUE", "true", "True"})

@@ -18,9 +18,7 @@ from coord.cli.stdio import show, show_message
 from coord.client.connection.endpoints import parse_endpoints
 from coord.client.connection.profile import HOST_PROFILE, Profile, check_namespace, read_profile
 from coord.client.connection.profile_file import ProfileFile
-from coord.errors import ApiError, ClientError, Kind, PermissionDenied
-from coord.text.redaction import HIDDEN, hide_login
-from coord.tools.errors import (
+from coord.command_base.errors import (
     EXIT_ARGUMENTS,
     EXIT_CONNECTION,
     EXIT_ERROR,
@@ -29,6 +27,8 @@ from coord.tools.errors import (
     bad_arguments,
     describe_error,
 )
+from coord.errors import ApiError, ClientError, Kind, PermissionDenied
+from coord.text.redaction import HIDDEN, hide_login
 
 if TYPE_CHECKING:
     from coord.cli.output.printer import Printer

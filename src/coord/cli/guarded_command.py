@@ -11,13 +11,13 @@ from subprocess import DEVNULL
 
 from coord.cli.flags import Parsed
 from coord.cli.global_flags import cluster_errors
+from coord.cli.guardian.launcher import CommandExit, GuardedCommand, check_executable
 from coord.cli.stdio import report_ignored
 from coord.client.recipes.locks.lock.sync import BlockingOwnership
 from coord.client.recipes.session.sync import BlockingSession
+from coord.command_base.errors import CommandError
 from coord.errors import LockLost
 from coord.text.quoting import quote
-from coord.tools.errors import CommandError
-from coord.tools.guardian.launcher import CommandExit, GuardedCommand, check_executable
 
 
 class Stopped(CommandError):

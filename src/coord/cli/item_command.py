@@ -12,13 +12,13 @@ from subprocess import CalledProcessError
 from typing import IO, Final, Self, cast
 
 from coord.cli.guarded_command import environ_under
+from coord.cli.guardian.launcher import BackgroundCommand, CannotRun, CommandExit, cannot_run
+from coord.cli.guardian.process import TAIL_BYTES
 from coord.client.log import LOG
 from coord.client.recipes.workers.queue.aio import Item
 from coord.client.recipes.workers.queue.sync import BlockingItem
+from coord.command_base.errors import CommandError
 from coord.system.linux_calls import memory_file
-from coord.tools.errors import CommandError
-from coord.tools.guardian.launcher import BackgroundCommand, CannotRun, CommandExit, cannot_run
-from coord.tools.guardian.process import TAIL_BYTES
 
 _ESCAPE_SEQUENCE: Final = re.compile(r"\x1b(\[[0-?]*[ -/]*[@-~]|[\]PX^_][^\a\x1b\n]*\a?|[ -/]*[0-~])")
 """Matches terminal escape sequences (ECMA-48): colours and cursor movements, string sequences such as window titles and

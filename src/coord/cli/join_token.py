@@ -12,8 +12,8 @@ from typing import Final
 
 from coord.cli.passwords import read_password
 from coord.cli.stdio import show_message
-from coord.protocol.invites import TOKEN_PREFIX, Token, parse_token
-from coord.tools.errors import bad_arguments
+from coord.command_base.errors import bad_arguments
+from coord.protocol.access.invites import TOKEN_PREFIX, Token, parse_token
 
 HINT: Final = "to get a join token, run 'coord invite' on a member"
 _LINES_MAX: Final = 100

@@ -8,10 +8,10 @@ from collections.abc import Mapping, Sequence
 from getpass import getpass
 
 from coord.cli.stdin import read_line
+from coord.command_base.errors import bad_arguments
 from coord.text.printable import printable
 from coord.text.quoting import quote
 from coord.text.redaction import HIDDEN, hide_login
-from coord.tools.errors import bad_arguments
 
 
 def clean_password(text: str) -> str:

@@ -9,8 +9,8 @@ from types import FrameType
 from typing import Final
 
 from coord.cli.flags import Flag, Parsed, seconds_value
-from coord.tools.errors import CommandError, bad_arguments
-from coord.tools.signal_wakeup import waking_main_thread
+from coord.command_base.errors import CommandError, bad_arguments
+from coord.system.signal_wakeup import waking_main_thread
 
 TTL: Final = Flag(
     "ttl",

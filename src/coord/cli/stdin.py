@@ -10,9 +10,9 @@ from typing import Final, cast
 
 from attrs import define, field
 
+from coord.command_base.errors import EXIT_INPUT, CommandError
 from coord.files.text_file import UTF_16, encoding_of
 from coord.limits import KIB, MIB
-from coord.tools.errors import EXIT_INPUT, CommandError
 
 VALUE_BYTES_MAX: Final = 16 * MIB
 """The most bytes that are read as a value. This is more than any node accepts in a request."""

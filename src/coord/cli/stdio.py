@@ -16,9 +16,9 @@ import threading
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Final
 
+from coord.command_base.errors import EXIT_INPUT, CommandError
 from coord.text.printable import printable
 from coord.text.redaction import redact
-from coord.tools.errors import EXIT_INPUT, CommandError
 
 if TYPE_CHECKING:
     from _typeshed import ReadableBuffer, WriteableBuffer

@@ -24,15 +24,15 @@ from coord.limits import (
     TXN_DEPTH_MAX,
     USER_NAME_BYTES_MAX,
 )
+from coord.protocol.access.passwords import is_hash
+from coord.protocol.access.user_limits import KEEP, LIMIT_MAX, Limits
 from coord.protocol.counters import counter_of
 from coord.protocol.features import ADDS, NEWEST
 from coord.protocol.fields import BYTES, INT, UINT, Field, check_fields, name_of
 from coord.protocol.intervals import check_intervals, each_operation, interval
 from coord.protocol.ops import AUTH_CHANGES, IMPORTED, AlarmAction, OldPassword, Op
-from coord.protocol.passwords import is_hash
 from coord.protocol.ranges import check_sort
 from coord.protocol.requests import SHAPES, check_request
-from coord.protocol.user_limits import KEEP, LIMIT_MAX, Limits
 from coord.types import LEASE_ID_MAX, AlarmType, CompareTarget, PermissionType
 
 _GUARD: Final = (Field("key", BYTES), Field("create_revision", UINT))

@@ -25,7 +25,7 @@ from coord.store.snapshot.backup_files import Series, find_last_of_any_cluster
 class Platform:
     """The default platform: an ordinary host, where an operator restores backups and empties directories.
 
-    The subclass in `tools/kubernetes/pod.py` overrides these hooks for a pod.
+    The subclass in `hosts/kubernetes/pod.py` overrides these hooks for a pod.
     """
 
     config: ServeConfig

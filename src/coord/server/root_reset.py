@@ -19,8 +19,8 @@ from coord.node.core.ports import NodePort, Worker
 from coord.node.storage.worker import run_on_worker
 from coord.observe.log import Log
 from coord.observe.metrics import Metrics
+from coord.protocol.access.passwords import RESET_FILE
 from coord.protocol.ops import Op
-from coord.protocol.passwords import RESET_FILE
 from coord.server.own_requests import NoConnection
 
 _CHARACTERS_MAX: Final = 1_000

@@ -12,8 +12,8 @@ from coord.cli.flags import parse
 from coord.cli.global_flags import GLOBAL_FLAGS, settings_of
 from coord.cli.main import main
 from coord.client.connection.profile import Profile, read_profile, render_profile
+from coord.hosts.profile_edits import update_profile
 from coord.observe.event_spec import parse_time
-from coord.tools.profile_file import update_profile
 from tests.cli.commands.users.test_profile import PATIENT
 from tests.integration.test_init_and_join import Host
 

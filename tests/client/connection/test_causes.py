@@ -19,8 +19,8 @@ from coord.client.connection import reconnect
 from coord.client.connection.endpoints import Rotation, parse_endpoint, parse_endpoints
 from coord.client.connection.reconnect import dial_websocket
 from coord.client.core.retry import is_outage, other_cluster, unreachable
+from coord.command_base.errors import describe_error
 from coord.errors import ApiError, ConnectionCause, ConnectionFailed, Kind, kind_of
-from coord.tools.errors import describe_error
 from coord.transport.link import CLOSE_NORMAL, CLOSE_TRY_LATER, LinkClosed, LinkEnd, LinkFailed
 from tests.client.fake_node import FakeNode
 from tests.client.threaded_fakes import listening

@@ -10,8 +10,8 @@ import trio
 
 import coord
 from coord.client.connection.endpoints import ENDPOINTS_DEFAULT, Rotation, parse_endpoints
+from coord.command_base.errors import describe_error
 from coord.errors import ConnectionCause, InvalidArgument, Kind
-from coord.tools.errors import describe_error
 from tests.cli.runners import node
 
 

@@ -18,7 +18,7 @@ from coord.cli.global_flags import GLOBAL_FLAGS, Settings, settings_of
 from coord.client.connection.profile import Profile, pem_of, read_profile, render_profile
 from coord.client.connection.profile_file import with_profile
 from coord.client.core.credentials import Credentials
-from coord.tools.profile_file import update_profile
+from coord.hosts.profile_edits import update_profile
 from tests.cli.runners import clean_environ, run_here
 from tests.integration.certificates import Files
 

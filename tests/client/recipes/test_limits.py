@@ -10,17 +10,17 @@ import pytest
 import trio
 from attrs import define
 
+from coord.cli.commands.services.render import renderer
+from coord.cli.daemon_status import UNREACHABLE, Status
 from coord.client.client import Client
 from coord.client.core.retry import TIMEOUT_DEFAULT_S
 from coord.client.recipes.session.aio import Session
 from coord.errors import LockUnreachable, ResourceExhausted
+from coord.protocol.access.user_limits import NO_LIMITS, limit_text
 from coord.protocol.ops import Method, Op
-from coord.protocol.user_limits import NO_LIMITS, limit_text
-from coord.tools.services import renderer
-from coord.tools.services.status import UNREACHABLE, Status
+from tests.cli.commands.services.dns.test_dns import serving
 from tests.client.recipes.blocking_rig import a_client, served
 from tests.node.clients.test_limiter import Team, play
-from tests.tools.services.test_dns import serving
 
 LIMITS = (*NO_LIMITS._fields, "quota")
 LONG_S = 3 * TIMEOUT_DEFAULT_S

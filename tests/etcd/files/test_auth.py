@@ -14,15 +14,15 @@ from typing import Any, cast
 
 import pytest
 
+from coord.command_base.errors import CommandError
+from coord.copying.importer.keys import ImportResult
+from coord.copying.importer.users import import_users
 from coord.etcd.encoding.protobuf import read, write
 from coord.etcd.files.auth import notes_for_etcd, permissions_of, role_rows
 from coord.etcd.files.from_etcd import EtcdView
 from coord.limits import PERMISSIONS_MAX
 from coord.mvcc.auth.rows import StoredAuth, User
 from coord.protocol.ops import Op
-from coord.tools.errors import CommandError
-from coord.tools.importer.keys import ImportResult
-from coord.tools.importer.users import import_users
 from coord.types import PermissionType
 from simulators.fuzz.etcd_files import try_permissions
 from tests.clients.etcd import etcd_node

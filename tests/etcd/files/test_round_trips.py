@@ -18,8 +18,8 @@ from coord.etcd.files.key_values import row_key
 from coord.etcd.files.to_etcd import write_etcd
 from coord.mvcc.records import decode_record
 from coord.mvcc.revisions.restore import JUMP
+from coord.protocol.access.passwords import is_password
 from coord.protocol.cluster_ids import is_successor
-from coord.protocol.passwords import is_password
 from coord.store.data_directory import LINEAGE_NAME, read_lineage
 from coord.store.offline.restore import restore
 from tests.clients.etcd import etcd_node

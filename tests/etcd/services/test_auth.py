@@ -16,7 +16,7 @@ import pytest
 import coord
 from coord.etcd.encoding.protobuf import read, write
 from coord.etcd.services.handler_table import HANDLERS
-from coord.protocol.passwords import is_password
+from coord.protocol.access.passwords import is_password
 from tests.conformance.etcd import etcd_server
 from tests.integration.cluster import NodeProcess
 

@@ -13,9 +13,9 @@ from attrs import define
 
 import coord
 from bench.launcher import until
+from coord.cli.commands.nodes.dev.fault_proxy import LinkFault
 from coord.errors import ResourceExhausted
 from coord.limits import KIB, MIB
-from coord.tools.dev.fault_proxy import LinkFault
 from tests.integration.cluster import NodeProcess
 from tests.integration.fault_injector import UNNOTICED, Fault, FaultInjector
 

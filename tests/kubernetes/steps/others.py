@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 
-from coord.tools.certs.cluster_ca import new_ca
+from coord.hosts.certs.cluster_ca import new_ca
 from tests.integration.releases import LAST
 from tests.kubernetes import guest as machine
 from tests.kubernetes import images, manual, pods, release

@@ -9,10 +9,10 @@ from coord.errors import Unauthenticated
 from coord.mvcc.auth import store
 from coord.mvcc.auth.store import Login
 from coord.mvcc.state_hash import digest_steps, hash_users
+from coord.protocol.access.passwords import DUMMY_HASH
 from coord.protocol.entries import encode_members, encode_version
 from coord.protocol.features import REGISTERED_KEYS
 from coord.protocol.ops import OldPassword, Op
-from coord.protocol.passwords import DUMMY_HASH
 from tests.mvcc.rig import Rig, run
 
 HOST, ANN, OTHER = (bytes([number]) * 32 for number in range(3))

@@ -6,8 +6,8 @@ import pytest
 from attrs import evolve
 
 from coord.mvcc.machine import StateMachine
+from coord.protocol.access.invites import Token, claim_hash, parse_token
 from coord.protocol.entries import Member, encode_issued_tokens, encode_members, encode_token_key, encode_version
-from coord.protocol.invites import Token, claim_hash, parse_token
 from coord.protocol.ops import Op, Resolved
 from tests.mvcc.rig import Rig, run
 

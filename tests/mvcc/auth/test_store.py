@@ -8,10 +8,10 @@ import pytest
 
 from coord.errors import PermissionDenied, Unauthenticated
 from coord.mvcc.auth.store import SYSTEM, Login
+from coord.protocol.access.passwords import SALT_BYTES, hash_password
 from coord.protocol.entries import encode_version
 from coord.protocol.features import NEWEST
 from coord.protocol.ops import Method, OldPassword, Op
-from coord.protocol.passwords import SALT_BYTES, hash_password
 from simulators.model.store import Answer
 from tests.mvcc.rig import COMPACT, DELETE, GRANT, PUT, RANGE, REVOKE, TXN, Rig, frame
 

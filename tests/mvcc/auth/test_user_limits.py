@@ -8,11 +8,11 @@ import pytest
 
 from coord.codec import encode
 from coord.mvcc.state_hash import digest_steps, hash_users
+from coord.protocol.access.passwords import DUMMY_HASH
+from coord.protocol.access.user_limits import KEEP, LIMIT_MAX, Limits
 from coord.protocol.entries import Frame, encode_version
 from coord.protocol.features import SESSION_OWNERS, USER_LIMITS
 from coord.protocol.ops import OldPassword, Op, Resolved
-from coord.protocol.passwords import DUMMY_HASH
-from coord.protocol.user_limits import KEEP, LIMIT_MAX, Limits
 from tests.mvcc.rig import Rig, run
 
 SESSION = 1 << 32

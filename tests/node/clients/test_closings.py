@@ -10,11 +10,11 @@ import trio
 
 from coord.codec import encode
 from coord.etcd.encoding.protobuf import write
+from coord.explain.explainer import Explainer
 from coord.limits import LINES_OF_SUBJECT
 from coord.mvcc.auth.store import Login
 from coord.node.clients import closings
 from coord.node.node import Node
-from coord.observe.explain.explainer import Explainer
 from coord.protocol.ops import Method, Op
 from coord.testing.sim.node import SimClient, SimHost, client_url
 from tests.etcd.in_memory import GrpcClient

@@ -20,8 +20,8 @@ from coord.limits import CLIENT_WINDOW, USER_WAIT_S_MAX, USER_WAITING_MAX
 from coord.mvcc.auth.store import Login
 from coord.node.clients.limiter import VERSION_BYTES, Account, _Request, written_bytes
 from coord.observe.metrics import Metrics, render
+from coord.protocol.access.user_limits import NO_LIMITS
 from coord.protocol.ops import Method, Op
-from coord.protocol.user_limits import NO_LIMITS
 from coord.server.monitoring.metrics import _collect_limits
 from coord.testing.cluster import Cluster, open_cluster
 from coord.testing.sim.network import HTTP2

@@ -20,8 +20,8 @@ from coord.node.identity.hello_check import (
 )
 from coord.protocol.entries import Member
 from coord.protocol.peer.hello import Hello, Purpose, Refusal, RefusalCode, Welcome
+from coord.protocol.peer.release import FIRST, Release
 from coord.protocol.peer.rollback_evidence import RollbackEvidence
-from coord.protocol.release import FIRST, Release
 from tests.node.peer_rig import plain_view
 
 CLUSTER = 0xC0FFEE

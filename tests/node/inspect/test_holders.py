@@ -11,10 +11,10 @@ import trio
 import trio.testing
 
 import coord
+from coord.explain.explainer import Explainer
+from coord.explain.questions import Question
 from coord.limits import LINES_OF_PROGRAM, LINES_OF_SUBJECT
 from coord.mvcc.auth.store import Login
-from coord.observe.explain.explainer import Explainer
-from coord.observe.explain.questions import Question
 from coord.protocol.ops import Method, Op
 from coord.testing.cluster import open_cluster
 from coord.testing.sim.node import SimClient

@@ -9,7 +9,7 @@ from coord import op
 from coord.errors import ApiError, LockLost, PermissionDenied, QuotaExceeded
 from coord.limits import EXPIRIES_WITH_LOCKS_LOGGED_PER_S
 from coord.protocol.ops import Method
-from tests.client.test_namespace import scene
+from tests.client.core.test_namespace_in_a_cluster import scene
 
 pytestmark = pytest.mark.slow
 ONLY_OWN = "You see only"

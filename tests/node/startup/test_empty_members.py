@@ -13,8 +13,8 @@ from coord.node.startup.bootstrap import hello_of
 from coord.node.startup.flags import Flags
 from coord.protocol.entries import Member, Membership
 from coord.protocol.peer.hello import Refusal, Welcome
+from coord.protocol.peer.release import OWN
 from coord.protocol.peer.rollback_evidence import RollbackEvidence
-from coord.protocol.release import OWN
 from coord.store.data_directory import Identity
 
 ROWS = tuple(Member(number, f"n{number}", (f"http://n{number}:7380",), (), incarnation=number) for number in (1, 2, 3))

@@ -9,7 +9,7 @@ import trio
 import trio.lowlevel
 from attrs import evolve
 
-from coord.protocol.release import OWN
+from coord.protocol.peer.release import OWN
 from coord.testing.deterministic import run_traced
 from coord.testing.sim.node import SimHost
 from simulators.nodes import starts

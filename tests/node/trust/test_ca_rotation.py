@@ -17,7 +17,7 @@ from coord.node.node import Node
 from coord.node.peers.calls import serve_call
 from coord.node.reads.reader import Reader
 from coord.node.trust.ca_rotation import CaRotation
-from coord.protocol.ca_state import CaState, Phase, parse_ca_state
+from coord.protocol.access.ca_state import CaState, Phase, parse_ca_state
 from coord.protocol.ops import Method
 from coord.protocol.peer.messages import Call
 from coord.testing.sim.node import peer_url

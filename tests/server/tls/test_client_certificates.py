@@ -16,10 +16,10 @@ from coord.client.connection.certificate import warn_of_expiry
 from coord.client.connection.profile import Profile, render_profile
 from coord.errors import ConnectionFailed
 from coord.etcd.services.unary import _status
+from coord.hosts.certs.issue import make_ca, make_client
 from coord.loops.current import current_loop
 from coord.observe.metrics import Metrics
 from coord.server.tls.client_certificates import ClientCertificates
-from coord.tools.certs.issue import make_ca, make_client
 from coord.transport.tls.expiry import DAY_S, Expiry, expiry_of
 from tests.client.recipes.blocking_rig import served, wait_until
 

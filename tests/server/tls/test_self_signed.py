@@ -16,11 +16,11 @@ from coord.cli.commands.nodes.serve import make_certificate
 from coord.config import load
 from coord.errors import ConfigError
 from coord.files.host_files import HostFiles
-from coord.protocol.ca_state import parse_ca_state
+from coord.hosts.certs import cluster_ca
+from coord.hosts.certs.files import make_self_signed, read_certificates
+from coord.hosts.certs.verify import why_refused
+from coord.protocol.access.ca_state import parse_ca_state
 from coord.server.tls.self_signed import SelfSignedCertificate
-from coord.tools.certs import cluster_ca
-from coord.tools.certs.files import make_self_signed, read_certificates
-from coord.tools.certs.verify import why_refused
 from coord.transport.tls.certificate import read_certificate
 
 
@@ -86,7 +86,7 @@ def test_given_certificates_take_precedence(tmp_path: Path) -> None:
 
 
 def test_without_cryptography_a_node_says_what_to_install(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    for name in [name for name in sys.modules if name.startswith("coord.tools.certs")]:
+    for name in [name for name in sys.modules if name.startswith("coord.hosts.certs")]:
         monkeypatch.delitem(sys.modules, name)
     monkeypatch.setitem(sys.modules, "cryptography", None)
     with pytest.raises(

@@ -11,10 +11,10 @@ from attrs import evolve
 from coord.cli.main import main
 from coord.disk import RealDisk
 from coord.mvcc.machine import StateMachine
+from coord.protocol.access.invites import Token, claim_hash
 from coord.protocol.cluster_ids import is_successor, restored_id
 from coord.protocol.entries import Membership, encode_issued_tokens, encode_members, encode_version
 from coord.protocol.features import OLDEST, REGISTERED_KEYS
-from coord.protocol.invites import Token, claim_hash
 from coord.protocol.ops import Op, Resolved
 from coord.store.offline.policy import Policy
 from coord.store.offline.reader import open_member

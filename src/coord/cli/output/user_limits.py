@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from coord.cli.output.rows import show_size
-from coord.protocol.user_limits import LimitUse
+from coord.protocol.access.user_limits import LimitUse
 
 LIMIT_HEADER: Final = ("user", "limit", ">use", ">of", ">share", "node", ">delayed", ">refused")
 

@@ -9,9 +9,9 @@ from attrs import frozen
 from coord.client.requests import Request, auth_change
 from coord.client.responses import AuthResponse, Header
 from coord.client.txn import integer
+from coord.protocol.access.user_limits import KEEP, LimitUse
 from coord.protocol.fields import from_items
 from coord.protocol.ops import Method, Op
-from coord.protocol.user_limits import KEEP, LimitUse
 
 
 @frozen

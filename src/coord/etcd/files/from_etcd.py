@@ -19,9 +19,9 @@ from coord.limits import LEASE_TTL_S_MAX, USER_NAME_BYTES_MAX
 from coord.mvcc.auth.rows import StoredAuth, User
 from coord.mvcc.backend import Table
 from coord.mvcc.revisions.restore import META_KEY, Meta, foreign_meta
+from coord.protocol.access.invites import parse_record
+from coord.protocol.access.passwords import is_hash
 from coord.protocol.features import NEWEST
-from coord.protocol.invites import parse_record
-from coord.protocol.passwords import is_hash
 from coord.store.layout import RECORDS, seal_value, stored_records
 from coord.store.snapshot.contents import Contents
 from coord.store.snapshot.file import Read, SnapshotEncoder, no_pause

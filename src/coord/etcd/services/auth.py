@@ -8,8 +8,8 @@ from contextlib import suppress
 from coord.errors import FailedPrecondition, InvalidArgument, no_leader
 from coord.etcd.encoding.protobuf import Message
 from coord.etcd.services.multi_step import MultiStepCall, Request, Steps
+from coord.protocol.access.passwords import DUMMY_HASH, is_hash
 from coord.protocol.ops import Method, Op
-from coord.protocol.passwords import DUMMY_HASH, is_hash
 
 
 class Authenticate(MultiStepCall):

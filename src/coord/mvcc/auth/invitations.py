@@ -6,8 +6,8 @@ from collections.abc import Collection, Iterator
 
 from coord.mvcc.auth.store import AuthStore
 from coord.mvcc.slicing import run
+from coord.protocol.access.invites import is_claim_of, maker_of, parse_record
 from coord.protocol.entries import Member
-from coord.protocol.invites import is_claim_of, maker_of, parse_record
 from coord.protocol.ops import Op
 
 

@@ -10,8 +10,8 @@ from attrs import define, field, frozen
 from coord.codec import array_head, decode_trusted, encode
 from coord.mvcc.backend import Backend, Table
 from coord.mvcc.slicing import SliceBudget
-from coord.protocol.invites import parse_record
-from coord.protocol.user_limits import NO_LIMITS, Limits
+from coord.protocol.access.invites import parse_record
+from coord.protocol.access.user_limits import NO_LIMITS, Limits
 
 Permissions = dict[tuple[bytes, bytes], int]
 """The type of each permission of a role, by `(key, range_end)`."""

@@ -47,10 +47,10 @@ from coord.mvcc.auth.rows import (
 from coord.mvcc.backend import Backend, Table
 from coord.mvcc.leases.table import LeaseTable
 from coord.mvcc.slicing import SliceBudget, Steps, run, slice_keys
+from coord.protocol.access.user_limits import NO_LIMITS, Limits
 from coord.protocol.intervals import IntervalSet, interval
 from coord.protocol.ops import Method, OldPassword, Op
 from coord.protocol.requests import SHAPES, Access, Privilege, accessed, leased
-from coord.protocol.user_limits import NO_LIMITS, Limits
 from coord.types import PermissionType
 
 ROOT: Final = "root"

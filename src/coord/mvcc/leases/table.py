@@ -26,7 +26,7 @@ _NOTE_BYTES: Final = 24
 
 
 class LockNote(NamedTuple):
-    """Metadata about one key in a lock's queue, stored in the row of the key's lease (see `locks.py`).
+    """Metadata about one key in a lock's queue, stored in the row of the key's lease (see `mvcc/locks/holders.py`).
 
     `fence` is the key's create revision, which ties the note to one life of that key.
     """
@@ -87,7 +87,7 @@ class LeaseTable:
         self._notes: dict[int, dict[bytes, LockNote]] = {}
         self.spilled: dict[bytes, LockNote] = {}
         """By lock key, the metadata (such as the kind of lock) that did not fit into the stored row of the key's lease.
-        It has only keys that exist. `spilled_kinds.py` writes it to the backend."""
+        It has only keys that exist. `mvcc/locks/spilled_kinds.py` writes it to the backend."""
         self.named: dict[bytes, dict[bytes, None]] = {}
         """The keys of the form `<prefix>/<lease id>` that are attached to that lease, grouped by prefix. This finds all
         locks without scanning the key space."""

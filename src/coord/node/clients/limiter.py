@@ -48,12 +48,12 @@ from coord.node.core.ports import ConnectedClient, Sink
 from coord.node.core.request import size_of
 from coord.node.core.sink import ClientSink
 from coord.node.core.slow_requests import client_of
+from coord.protocol.access.user_limits import NO_LIMITS, Limits, limit_text
 from coord.protocol.check import check_write
 from coord.protocol.id_run import Ids
 from coord.protocol.intervals import Interval, each_operation, interval
 from coord.protocol.ops import Method, Op
 from coord.protocol.requests import Trait, methods_with
-from coord.protocol.user_limits import NO_LIMITS, Limits, limit_text
 from coord.protocol.write_batches import is_run, writes_of
 
 _FREE: Final = methods_with(Trait.FREE)

@@ -40,9 +40,9 @@ from coord.node.core.request import Request, Serve
 from coord.node.peers.fan_out import FanOut
 from coord.node.reads.reader import Reader
 from coord.node.watches.watcher import Watch
+from coord.protocol.access.passwords import DUMMY_HASH, SALT_BYTES, hash_password, is_password
 from coord.protocol.id_run import Ids
 from coord.protocol.ops import Method, Op, Resolved
-from coord.protocol.passwords import DUMMY_HASH, SALT_BYTES, hash_password, is_password
 from coord.text.redaction import HIDDEN
 
 FREE_FAILURES: Final = 5

@@ -22,8 +22,8 @@ from coord.node.core.request import Request
 from coord.node.peers.fan_out import Answer, FanOut
 from coord.node.reads.reader import Reader
 from coord.node.watches.watch_broadcaster import WatchBroadcaster
+from coord.protocol.access.user_limits import NO_LIMITS, Limits, LimitUse
 from coord.protocol.ops import Method
-from coord.protocol.user_limits import NO_LIMITS, Limits, LimitUse
 
 
 @define(eq=False, repr=False)

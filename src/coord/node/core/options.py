@@ -27,7 +27,7 @@ from coord.node.core.timeouts import PeerTimeouts
 from coord.observe.log import Log
 from coord.protocol.entries import Member
 from coord.protocol.peer.member_keys import MemberKeys
-from coord.protocol.release import OWN, Release
+from coord.protocol.peer.release import OWN, Release
 from coord.raft.types import Configuration
 from coord.store.data_directory import DataDirectory
 from coord.store.snapshot.jobs import Translate

@@ -26,7 +26,7 @@ def check_certificate_names(
     hosts = _hosts(member)
     if any(is_certified(host, names) for host in hosts):
         return None
-    # Keep the word "certificate": `coord explain` classifies this refusal by it (`observe/explain/uncoded_reasons.py`).
+    # Keep the word "certificate": `coord explain` classifies this refusal by it (`explain/uncoded_reasons.py`).
     return Refusal(
         RefusalCode.OTHER_NAME,
         f"the peer's certificate is for {', '.join(sorted(names)) or 'no host'}, but the peer URLs of member "

@@ -19,7 +19,7 @@ from coord.protocol.peer.member_keys import MemberKeys
 
 _NO_CERTIFICATE: Final = "no certificate"
 """Do not reword this. A refusal is logged without a `reason_code`, so `coord explain` recognizes a problem with the TLS
-settings by these words: see `observe/explain/uncoded_reasons.py`."""
+settings by these words: see `explain/uncoded_reasons.py`."""
 
 
 @define(eq=False)

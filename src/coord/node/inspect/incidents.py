@@ -20,6 +20,13 @@ from attrs import define, field
 from coord import errors
 from coord.codec import array_head, encode
 from coord.errors import ApiError
+from coord.explain import user_incidents
+from coord.explain.counted_lines import is_about_counted_lines
+from coord.explain.explainer import Explainer
+from coord.explain.incident import Incident
+from coord.explain.logs import Logs
+from coord.explain.present import Present
+from coord.explain.questions import SUBJECTS, Question
 from coord.limits import INCIDENT_EVENTS_BYTES_MAX, INCIDENT_REQUESTS_MAX, INCIDENTS_MAX, SAVED_PROCESSES_MAX
 from coord.mvcc.auth.store import SYSTEM
 from coord.mvcc.machine import StateMachine
@@ -28,13 +35,6 @@ from coord.node.core.request import Request, Serve
 from coord.node.peers.fan_out import Answer, FanOut
 from coord.node.reads.reader import Reader
 from coord.observe.event_spec import parse_time
-from coord.observe.explain import user_incidents
-from coord.observe.explain.counted_lines import is_about_counted_lines
-from coord.observe.explain.explainer import Explainer
-from coord.observe.explain.incident import Incident
-from coord.observe.explain.logs import Logs
-from coord.observe.explain.present import Present
-from coord.observe.explain.questions import SUBJECTS, Question
 from coord.observe.recent import RecentEvents, event_of, source_of
 from coord.protocol.intervals import prefix_interval
 from coord.protocol.ops import Method

@@ -10,8 +10,8 @@ from attrs import define, field
 from coord.mvcc.auth.invitations import used_by
 from coord.node.core.context import Part
 from coord.node.membership.membership import Done
+from coord.protocol.access.invites import parse_record
 from coord.protocol.entries import Member
-from coord.protocol.invites import parse_record
 from coord.protocol.ops import Method
 
 SILENCE_S: Final = 60.0

@@ -47,7 +47,7 @@ NO_LONGER_A_MEMBER: Final = "no longer a member"
 _NODE_STOPS: Final = "the node stops"
 _NODE_FAILED: Final = "the node has failed"
 """Do not reword these three close reasons. The other member logs them without a `reason_code`, so `coord explain`
-compares them whole: see `observe/explain/uncoded_reasons.py`."""
+compares them whole: see `explain/uncoded_reasons.py`."""
 _MESSAGE_BYTES: Final = 64
 _ITEM_BYTES: Final = PEER_FRAME_BYTES // CBOR_ITEMS_MAX
 """The frame size charged for each byte of a call's arguments. Every byte can be a separate CBOR item, and the receiver

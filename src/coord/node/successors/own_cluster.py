@@ -15,8 +15,8 @@ from attrs import define
 from coord.codec import decode_trusted
 from coord.mvcc.machine import read_entry
 from coord.node.core.context import Part
+from coord.protocol.access.invites import parse_record
 from coord.protocol.entries import Member, Membership
-from coord.protocol.invites import parse_record
 from coord.protocol.ops import EntryKind, Op
 from coord.store.lineage import Quorum
 

@@ -25,8 +25,8 @@ from coord.errors import Code
 from coord.limits import FINGERPRINT_BYTES, JOIN_FAILURE_PAUSE_S, JOIN_FAILURES_FREE, LOGIN_FAILURES_KEPT
 from coord.node.node import Node
 from coord.observe.metrics import Metrics
+from coord.protocol.access.invites import Token, claim_hash, parse_token
 from coord.protocol.features import REGISTERED_KEYS
-from coord.protocol.invites import Token, claim_hash, parse_token
 from coord.protocol.ops import Method, Op
 from coord.server.off_loop import off_loop
 from coord.server.own_requests import ask_own_node, reply_of_own_node

@@ -14,10 +14,10 @@ from coord.node.node import Node
 from coord.node.snapshots.backup_schedule import BackupSchedule
 from coord.observe.log import Log
 from coord.observe.metrics import Metrics
+from coord.protocol.access.user_limits import Limits
 from coord.protocol.intervals import prefix_interval
 from coord.protocol.markers import JOB_INDEX
 from coord.protocol.ops import Op
-from coord.protocol.user_limits import Limits
 from coord.types import Role
 
 _COUNT_PAUSE_S: Final = 5.0

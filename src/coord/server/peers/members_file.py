@@ -1,4 +1,4 @@
-"""Keeps `--members-file` current. A node reads it at its start, in `server/start/flags.py`."""
+"""Keeps `--members-file` current. A node reads it at its start, in `server/start/initial_cluster.py`."""
 
 from __future__ import annotations
 

@@ -17,7 +17,7 @@ from coord.config import ServeConfig
 from coord.errors import ConfigError
 from coord.files.atomic_file import write_atomically
 from coord.files.host_files import HostFiles
-from coord.protocol.ca_state import CaState, parse_ca_state
+from coord.protocol.access.ca_state import CaState, parse_ca_state
 from coord.server.off_loop import Latest
 from coord.server.tls.self_signed import SelfSignedCertificate
 from coord.text.shell import for_shell

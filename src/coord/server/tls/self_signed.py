@@ -14,7 +14,7 @@ from attrs import field, frozen
 
 from coord.config import ServeConfig
 from coord.errors import ConfigError
-from coord.protocol.ca_state import CaState
+from coord.protocol.access.ca_state import CaState
 from coord.store.data_directory import CERTIFICATES_NAME
 from coord.transport.tls.certificate import normalize_host, read_certificate
 

@@ -27,18 +27,18 @@ from coord.client.sync.client import BlockingClient
 from coord.client.txn import Operation
 from coord.client.work_keys.catalog import Catalog
 from coord.codec import encode
+from coord.command_base.errors import CommandError
+from coord.copying.importer import json_lines, json_text
+from coord.copying.importer.batch import batch
+from coord.copying.importer.etcd_snapshot import compare_counts
+from coord.copying.importer.keys import ImportResult, import_keys
 from coord.errors import QuotaExceeded, ResourceExhausted, lease_not_found
 from coord.limits import MAX_REQUEST_BYTES_DEFAULT
 from coord.mvcc.auth.rows import StoredAuth
+from coord.protocol.access.user_limits import limit_text
 from coord.protocol.entries import encode_import_step, encode_version
 from coord.protocol.features import NEWEST
 from coord.protocol.ops import Op
-from coord.protocol.user_limits import limit_text
-from coord.tools.errors import CommandError
-from coord.tools.importer import json_lines, json_text
-from coord.tools.importer.batch import batch
-from coord.tools.importer.etcd_snapshot import compare_counts
-from coord.tools.importer.keys import ImportResult, import_keys
 from coord.types import KeyValue
 from tests.mvcc.rig import Rig
 
@@ -121,7 +121,7 @@ def test_unknown_fields_are_reported_once(capsys: pytest.CaptureFixture[str]) ->
 
 @pytest.mark.parametrize("limit", ["json_lines.IMPORT_BYTES_MAX", "json_text.TEXT_BYTES_MAX"])
 def test_too_many_lines_are_refused(limit: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(f"coord.tools.importer.{limit}", 3)
+    monkeypatch.setattr(f"coord.copying.importer.{limit}", 3)
     with pytest.raises(CommandError, match=r"f has more than .* nothing was written"):
         read_pairs(LINES.encode(), "f")
 
@@ -262,7 +262,7 @@ def test_an_import_prints_no_counts_that_it_cannot_know(monkeypatch: pytest.Monk
             raise lease_not_found()
         return cluster.write(op, *arguments)
 
-    monkeypatch.setattr("coord.tools.importer.batch._call", call)
+    monkeypatch.setattr("coord.copying.importer.batch._call", call)
     with pytest.raises(CommandError, match="the import is finished, but the changed keys could not be counted"):
         run_import(cluster, 1, b"", has_more=True)
 
@@ -286,7 +286,7 @@ class LimitedCluster(Cluster):
 def test_an_import_waits_at_a_limit_but_not_at_a_quota(
     count: int, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr("coord.tools.importer.batch.PAUSE_S", 0)
+    monkeypatch.setattr("coord.copying.importer.batch.PAUSE_S", 0)
     assert run_import(cluster := LimitedCluster(100), count, bytes(400_000), has_more=False)
     assert cluster.run_to_end()[0] == count
     assert "the import is waiting for the cluster: coord: too many requests" in caplog.text
@@ -295,7 +295,7 @@ def test_an_import_waits_at_a_limit_but_not_at_a_quota(
 
 
 def test_an_interrupt_ends_an_import_that_waits_at_a_limit(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("coord.tools.importer.batch.PAUSE_S", 3600)
+    monkeypatch.setattr("coord.copying.importer.batch.PAUSE_S", 3600)
     cluster = LimitedCluster(100)
     with suppress(KeyboardInterrupt), batch(cast(BlockingClient, cluster)) as changes:
         changes.put((b"key", b"", 0))

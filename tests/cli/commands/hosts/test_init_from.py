@@ -16,16 +16,16 @@ from bench.launcher import free_port
 from coord.cli.commands.hosts import setup
 from coord.cli.main import main
 from coord.disk import RealDisk
+from coord.hosts.certs.cluster_ca import fingerprint_of, new_ca
+from coord.hosts.setup import systemd
+from coord.hosts.setup.host import Host
+from coord.hosts.setup.progress import Progress, Stage, read_progress
+from coord.protocol.access.passwords import DUMMY_HASH
 from coord.protocol.entries import Member, encode_version
 from coord.protocol.features import USERS
 from coord.protocol.ops import Op
-from coord.protocol.passwords import DUMMY_HASH
 from coord.protocol.peer.rollback_evidence import RollbackEvidence
 from coord.store.offline.reader import open_member
-from coord.tools.certs.cluster_ca import fingerprint_of, new_ca
-from coord.tools.setup import systemd
-from coord.tools.setup.host import Host
-from coord.tools.setup.progress import Progress, Stage, read_progress
 from tests.cli.commands.backups.test_recover import others, running  # noqa: F401
 from tests.mvcc.rig import Rig
 from tests.store.offline.directories import OTHERS, OWN, make_directory

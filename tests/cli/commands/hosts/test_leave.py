@@ -18,17 +18,17 @@ from attrs import define, evolve, field
 
 from coord.cli.commands.hosts import setup
 from coord.cli.main import main
+from coord.command_base.errors import CommandError, NotYetError
 from coord.config import Url, load, read_file
 from coord.errors import ConnectionFailed, OutcomeUnknown, Unavailable
 from coord.files.members_file import MemberUrls, render_members
+from coord.hosts.certs.cluster_ca import new_ca, new_host_key
+from coord.hosts.setup import checks, exchange, keys, process, steps, systemd
+from coord.hosts.setup.host import Host
+from coord.hosts.setup.layout import Layout, render_settings
+from coord.hosts.setup.progress import Progress, Stage
 from coord.mvcc.auth.store import unregistered_key
 from coord.protocol.entries import Member
-from coord.tools.certs.cluster_ca import new_ca, new_host_key
-from coord.tools.errors import CommandError, NotYetError
-from coord.tools.setup import checks, exchange, keys, process, steps, systemd
-from coord.tools.setup.host import Host
-from coord.tools.setup.layout import Layout, render_settings
-from coord.tools.setup.progress import Progress, Stage
 
 Capture = pytest.CaptureFixture[str]
 CA = new_ca()
@@ -127,7 +127,9 @@ def world(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> World:
     monkeypatch.setattr(systemd, "_run", lambda *words: made.calls.append(words[1]))
     monkeypatch.setattr(Host, "client", lambda *_: nullcontext(made))
     monkeypatch.setattr(keys, "requires_keys", lambda _: True)
-    monkeypatch.setattr("coord.tools.wait.time", SimpleNamespace(monotonic=lambda: 4 * next(now), sleep=lambda _: None))
+    monkeypatch.setattr(
+        "coord.command_base.wait.time", SimpleNamespace(monotonic=lambda: 4 * next(now), sleep=lambda _: None)
+    )
     monkeypatch.setattr(os, "fsync", lambda _: None)
     return made
 
@@ -396,7 +398,9 @@ def test_a_join_waits_while_data_arrives(
     path.parent.mkdir(exist_ok=True)
     if is_new:
         (world.layout.data / "replaying").touch()
-    monkeypatch.setattr("coord.tools.wait.time", SimpleNamespace(monotonic=seconds.__len__, sleep=seconds.append))
+    monkeypatch.setattr(
+        "coord.command_base.wait.time", SimpleNamespace(monotonic=seconds.__len__, sleep=seconds.append)
+    )
     monkeypatch.setattr(Host, "check_ready", check_ready)
     for name in ("start", "check_running"):
         monkeypatch.setattr(systemd.Systemd, name, lambda _: None)

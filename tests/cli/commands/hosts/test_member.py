@@ -9,8 +9,8 @@ import pytest
 
 from coord.cli.global_flags import Settings
 from coord.cli.main import main
+from coord.hosts.member_names import word_for
 from coord.protocol.entries import Member
-from coord.tools.member_names import word_for
 
 NAMES = {0xA1: "n1", 0xB2: "cafe", 0xC3: "a1", 0xD4: "twin", 0xE5: "twin", 0xF6: "", 0x17: "my host"}
 MEMBERS = [Member(number, name, (), ()) for number, name in NAMES.items()]

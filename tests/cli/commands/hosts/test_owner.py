@@ -15,11 +15,11 @@ from coord.cli.main import main
 from coord.config import ServeConfig
 from coord.disk import RealDisk
 from coord.files.atomic_file import write_atomically
+from coord.hosts.setup import steps
+from coord.hosts.setup.host import Host
+from coord.hosts.setup.systemd import Systemd
 from coord.store.data_directory import write_lineage
 from coord.store.lineage import Lineage
-from coord.tools.setup import steps
-from coord.tools.setup.host import Host
-from coord.tools.setup.systemd import Systemd
 from tests.cli.commands.backups.test_recover import Terminal
 from tests.cli.commands.hosts.test_init_from import HOME, Capture, backup, init, starts  # noqa: F401
 from tests.store.offline.directories import make_directory

@@ -17,18 +17,18 @@ from bench.launcher import free_port
 from coord.cli.commands.hosts import setup
 from coord.cli.commands.nodes.serve import make_certificate
 from coord.cli.main import main
+from coord.command_base.errors import CommandError, NotYetError
 from coord.config import load, read_file
 from coord.errors import FailedPrecondition, Unavailable
+from coord.hosts.setup import checks, exchange
+from coord.hosts.setup.layout import Layout
+from coord.hosts.setup.progress import Progress, Stage
+from coord.hosts.setup.renumber import Renumbering, moved_urls
+from coord.hosts.setup.steps import Setup
+from coord.hosts.setup.systemd import Systemd
 from coord.node.peers.clone_check import unheard_warning
 from coord.protocol.entries import Member
 from coord.server.tls.self_signed import SelfSignedCertificate
-from coord.tools.errors import CommandError, NotYetError
-from coord.tools.setup import checks, exchange
-from coord.tools.setup.layout import Layout
-from coord.tools.setup.progress import Progress, Stage
-from coord.tools.setup.renumber import Renumbering, moved_urls
-from coord.tools.setup.steps import Setup
-from coord.tools.setup.systemd import Systemd
 from coord.transport.tls.certificate import read_certificate
 
 Capture = pytest.CaptureFixture[str]
@@ -42,10 +42,10 @@ def host(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(checks, "_interfaces", lambda: [IPv4Interface("192.0.2.5/24")])
     monkeypatch.setattr(checks, "_is_local", lambda address: address.startswith(("127.", "192.0.2.5")))
     monkeypatch.setattr(socket, "getaddrinfo", lambda name, port, **_: [(2, 1, 6, "", (NAMES.get(name, name), port))])
-    monkeypatch.setattr("coord.tools.setup.steps.run_beside", lambda *_, **__: None)
+    monkeypatch.setattr("coord.hosts.setup.steps.run_beside", lambda *_, **__: None)
     monkeypatch.setattr(Setup, "start", lambda *_: None)
     monkeypatch.setattr(Renumbering, "start", lambda *_: None)
-    monkeypatch.setattr("coord.tools.setup.copies._certificate_at", lambda _: b"")
+    monkeypatch.setattr("coord.hosts.setup.copies._certificate_at", lambda _: b"")
     monkeypatch.chdir(tmp_path)
 
 

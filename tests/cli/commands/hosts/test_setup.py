@@ -16,21 +16,21 @@ import trio
 from coord.cli.commands.hosts import setup
 from coord.cli.commands.nodes.serve import make_certificate
 from coord.cli.main import main
+from coord.command_base.errors import CommandError
 from coord.config import ServeConfig
 from coord.config.addresses import parse_url
 from coord.errors import Unavailable
+from coord.hosts.certs.files import read_certificates
+from coord.hosts.certs.issue import is_signed
+from coord.hosts.setup import checks
+from coord.hosts.setup.membership import add_learner
+from coord.hosts.setup.progress import Progress, Stage
+from coord.hosts.setup.steps import Setup
+from coord.hosts.setup.systemd import Systemd
 from coord.limits import JOIN_FAILURE_PAUSE_S, JOIN_FAILURES_FREE
-from coord.protocol.invites import Token, parse_token
+from coord.protocol.access.invites import Token, parse_token
 from coord.server.clients.join import AttemptLimit, JoinService
 from coord.server.tls.self_signed import SelfSignedCertificate
-from coord.tools.certs.files import read_certificates
-from coord.tools.certs.issue import is_signed
-from coord.tools.errors import CommandError
-from coord.tools.setup import checks
-from coord.tools.setup.membership import add_learner
-from coord.tools.setup.progress import Progress, Stage
-from coord.tools.setup.steps import Setup
-from coord.tools.setup.systemd import Systemd
 from coord.transport.http import RefusedError
 
 TOKEN = Token("n2", 1, bytes(16), bytes(32), ["127.0.0.1:1"], 0)
@@ -54,7 +54,7 @@ def test_each_cut_or_changed_token_is_noticed() -> None:
 
 def test_a_host_is_not_set_up_on_a_bare_mount_point(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("os.geteuid", lambda: 0)
-    monkeypatch.setattr("coord.tools.setup.systemd._HIDDEN", ())
+    monkeypatch.setattr("coord.hosts.setup.systemd._HIDDEN", ())
     for name in ("run/systemd/system", "etc"):
         (tmp_path / name).mkdir(parents=True)
     (tmp_path / "etc/fstab").write_text(f"LABEL=data {tmp_path}/disk ext4 nofail")

@@ -372,7 +372,7 @@ def test_finish_names_the_old_members_and_announces_only_what_happens(
     rises: bool,
 ) -> None:
     """The leader, n1, sets the newest version that it knows itself."""
-    monkeypatch.setattr("coord.tools.setup.keys.requires_keys", lambda client: True)
+    monkeypatch.setattr("coord.hosts.setup.keys.requires_keys", lambda client: True)
     for node, knows in zip(fake.nodes.values(), known, strict=True):
         node.versions = [current, knows, current, -1]
         node.release = f"0.{knows}.1"

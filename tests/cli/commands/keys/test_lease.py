@@ -53,7 +53,7 @@ class Client:
 def renew(monkeypatch: pytest.MonkeyPatch, *answers: r.LeaseKeepAliveResponse | Exception) -> Clock:
     clock = Clock()
     monkeypatch.setattr(lease, "time", clock)
-    monkeypatch.setattr("coord.tools.wait.time", clock)
+    monkeypatch.setattr("coord.command_base.wait.time", clock)
     lease._renew_until_gone(cast(BlockingClient, Client(*answers)), LEASE, JsonLinesPrinter())
     return clock
 

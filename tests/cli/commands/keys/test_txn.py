@@ -12,7 +12,7 @@ from coord.cli import stdin as cli_stdin
 from coord.cli.commands.keys.txn import parse_compare, parse_operation, read_transaction, split_words
 from coord.client import op
 from coord.client.txn import Compare
-from coord.tools.errors import CommandError
+from coord.command_base.errors import CommandError
 from coord.types import CompareResult, CompareTarget, SortOrder, SortTarget
 from simulators.fuzz.txn_input import read, try_surplus
 

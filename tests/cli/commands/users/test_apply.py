@@ -15,10 +15,10 @@ from bench.launcher import free_port
 from coord.cli.commands.users import apply as command
 from coord.client.connection.profile import Profile, read_profile, render_profile
 from coord.client.sync.client import BlockingClient
+from coord.command_base.errors import EXIT_ARGUMENTS, EXIT_INPUT
+from coord.declared_users import state
 from coord.errors import InvalidArgument, PermissionDenied, Unavailable
-from coord.tools.errors import EXIT_ARGUMENTS, EXIT_INPUT
-from coord.tools.profile_file import update_profile
-from coord.tools.users import state
+from coord.hosts.profile_edits import update_profile
 from tests.cli.commands.users.test_profile import PATIENT
 from tests.cli.runners import clean_environ, run_here
 from tests.integration.certificates import Files
@@ -399,7 +399,7 @@ def test_a_node_that_only_lags_causes_no_warning(root, monkeypatch):
         monkeypatch.setattr(BlockingClient, "member_list", lambda client: has_read.append(member_list(client)))
         return 403, "this node wants a certificate"
 
-    monkeypatch.setattr("coord.cli.saving_profiles.get_page", get_page)
+    monkeypatch.setattr("coord.cli.commands.users.saving_profiles.get_page", get_page)
     root.run("user", "add", "shop", "--save-profile=shop.toml")
     assert has_read
     assert "Warning" not in root.errors

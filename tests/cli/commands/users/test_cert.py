@@ -19,9 +19,9 @@ import pytest
 import trustme
 from cryptography.hazmat.primitives import serialization
 
-from coord.tools.certs import files as certificate_files
-from coord.tools.certs.files import local_files, read_ca, write_all
-from coord.tools.certs.issue import make_ca, make_client
+from coord.hosts.certs import files as certificate_files
+from coord.hosts.certs.files import local_files, read_ca, write_all
+from coord.hosts.certs.issue import make_ca, make_client
 from coord.transport.tls.context import ServerTls
 from tests.cli.runners import SOURCE, clean_environ, run_here
 
@@ -301,7 +301,7 @@ def test_a_ca_of_trustme_can_sign(directory: Path) -> None:
 def test_without_cryptography_the_error_says_how_to_install_it(monkeypatch: pytest.MonkeyPatch, found: object) -> None:
     dependencies = tomllib.loads((SOURCE.parent / "pyproject.toml").read_text())["project"]["dependencies"]
     [needed] = [one for one in dependencies if one.startswith("cryptography")]
-    for name in [name for name in sys.modules if name.startswith("coord.tools.certs")]:
+    for name in [name for name in sys.modules if name.startswith("coord.hosts.certs")]:
         monkeypatch.delitem(sys.modules, name)
     monkeypatch.setitem(sys.modules, "cryptography", found)
     for line in ("ca", "node n1", "cluster n1=10.0.0.5", "client alice", "show"):

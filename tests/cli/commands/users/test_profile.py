@@ -11,14 +11,14 @@ from attrs import evolve
 
 import coord
 from bench.launcher import free_port, until
-from coord.cli import saving_profiles
 from coord.cli.commands.backups.mirror import cluster_of
+from coord.cli.commands.users import saving_profiles
 from coord.cli.flags import parse
 from coord.cli.global_flags import GLOBAL_FLAGS, settings_of
 from coord.cli.main import main
 from coord.client.connection.profile import read_profile, render_profile
 from coord.client.sync.client import BlockingClient
-from coord.tools.profile_file import update_profile
+from coord.hosts.profile_edits import update_profile
 from tests.integration.certificates import Files
 from tests.integration.test_init_and_join import WAIT_S, Host
 

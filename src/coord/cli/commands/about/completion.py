@@ -10,7 +10,7 @@ from coord.cli.command import COMPLETE_VARIABLE, Command
 from coord.cli.flags import Parsed
 from coord.cli.global_flags import Settings
 from coord.cli.stdio import show
-from coord.tools.errors import bad_arguments
+from coord.command_base.errors import bad_arguments
 
 _SHELLS: Final = ("bash", "zsh", "fish")
 

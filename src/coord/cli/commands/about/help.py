@@ -8,8 +8,8 @@ from coord.cli.command import Command, Group
 from coord.cli.flags import Parsed
 from coord.cli.global_flags import Settings
 from coord.cli.stdio import show
+from coord.command_base.errors import CommandError
 from coord.text.quoting import quote
-from coord.tools.errors import CommandError
 
 
 def _help(line: Parsed, settings: Settings) -> None:

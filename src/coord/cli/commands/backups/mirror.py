@@ -17,19 +17,19 @@ from coord.cli.global_flags import Settings, settings_of
 from coord.cli.output.printer import Printer, Report
 from coord.cli.stdio import show, show_message
 from coord.client.connection.endpoints import parse_endpoints
+from coord.command_base.errors import CommandError, bad_arguments
+from coord.copying.importer.atomic_mirror import batch_errors
+from coord.copying.importer.batch import resolve_batch
+from coord.copying.mirror.changes import TxnLimits
+from coord.copying.mirror.checkpoint import Checkpoint
+from coord.copying.mirror.cutover import end_mirror, finish, locks_left_alone
+from coord.copying.mirror.engine import Mirror
+from coord.copying.mirror.json_client import Cluster
+from coord.copying.mirror.key_filter import KeyMapping
+from coord.copying.mirror.metrics import served
+from coord.copying.mirror.preflight import starting_checkpoint
 from coord.limits import MAX_TXN_OPS_DEFAULT, MIB
 from coord.text.shell import for_shell
-from coord.tools.errors import CommandError, bad_arguments
-from coord.tools.importer.atomic_mirror import batch_errors
-from coord.tools.importer.batch import resolve_batch
-from coord.tools.mirror.changes import TxnLimits
-from coord.tools.mirror.checkpoint import Checkpoint
-from coord.tools.mirror.cutover import end_mirror, finish, locks_left_alone
-from coord.tools.mirror.engine import Mirror
-from coord.tools.mirror.json_client import Cluster
-from coord.tools.mirror.key_filter import KeyMapping
-from coord.tools.mirror.metrics import served
-from coord.tools.mirror.preflight import starting_checkpoint
 
 Kind = TypeVar("Kind", bound=Mirror)
 

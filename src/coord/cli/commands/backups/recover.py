@@ -17,8 +17,12 @@ from coord.cli.flags import Flag, Parsed, text_value
 from coord.cli.global_flags import Settings, cluster_errors
 from coord.cli.output.printer import Report
 from coord.cli.stdio import show, show_message
+from coord.command_base.errors import CommandError, bad_arguments, file_errors
 from coord.config import ServeConfig, load, read_file
 from coord.disk import ReadOnlyDisk, RealDisk
+from coord.hosts.earlier_revisions import Traces
+from coord.hosts.recovery_check import check_recovery, joined, names_of
+from coord.hosts.setup import copies
 from coord.mvcc.revisions.revision_floor import LONG_REVISION_MIN
 from coord.protocol.entries import Member
 from coord.protocol.features import RESTORE_TIMES
@@ -29,10 +33,6 @@ from coord.store.offline.recover import force_new_cluster
 from coord.store.offline.replay import time_text
 from coord.store.offline.resume import resume_cluster
 from coord.text.printable import join_lines
-from coord.tools.earlier_revisions import Traces
-from coord.tools.errors import CommandError, bad_arguments, file_errors
-from coord.tools.recovery_check import check_recovery, joined, names_of
-from coord.tools.setup import copies
 
 _COLUMNS = ("directory", "member", "last term", "last entry", "revision", "keys", "last write")
 _PLACES = ("config-file", "data-dir")
@@ -110,7 +110,7 @@ def _is_on_host(line: Parsed) -> bool:
 
 
 def _recover_host(line: Parsed) -> None:
-    from coord.tools.setup.recovery import Recovery  # imported lazily: it loads `cryptography`
+    from coord.hosts.setup.recovery import Recovery  # imported lazily: it loads `cryptography`
 
     def check(survivor: OfflineMember) -> None:
         check_recovery(survivor, host.config, RECOVER_HOST, is_forced=line.on("force"))

@@ -6,7 +6,7 @@ from coord.cli.command import Command
 from coord.cli.flags import Flag, Parsed, plain_int
 from coord.cli.global_flags import Settings
 from coord.cli.stdio import show
-from coord.tools.errors import CommandError, bad_arguments
+from coord.command_base.errors import CommandError, bad_arguments
 
 
 def _compaction(line: Parsed, settings: Settings) -> None:

@@ -10,7 +10,7 @@ from coord.cli.commands.history.output import Output, change_line, change_object
 from coord.cli.commands.history.revisions import diff_pages, moment_value, prefix_of, revision_of
 from coord.cli.flags import Flag, Parsed
 from coord.cli.global_flags import Settings
-from coord.tools.errors import bad_arguments
+from coord.command_base.errors import bad_arguments
 
 _USAGE: Final = 'for example: coord diff --from "10m ago" cfg/'
 

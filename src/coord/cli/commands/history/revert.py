@@ -16,8 +16,8 @@ from coord.cli.flags import Flag, Parsed
 from coord.cli.global_flags import Settings
 from coord.cli.stdio import show_message
 from coord.client.sync.client import BlockingClient
+from coord.command_base.errors import bad_arguments
 from coord.text.quoting import quote
-from coord.tools.errors import bad_arguments
 
 _USAGE: Final = 'for example: coord revert --to "10m ago" cfg/'
 

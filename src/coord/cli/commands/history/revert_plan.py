@@ -11,11 +11,11 @@ from coord.cli.stdio import show_message
 from coord.client.admin.history import KeyChange
 from coord.client.sync.client import BlockingClient
 from coord.client.work_keys.catalog import Catalog, Entry
+from coord.command_base.errors import CommandError
 from coord.errors import Compacted
 from coord.limits import MAX_REQUEST_BYTES_MAX, REVERT_KEYS_MAX
 from coord.protocol.locks import is_named_after
 from coord.text.quoting import quote
-from coord.tools.errors import CommandError
 from coord.types import KeyValue, LeaseId
 
 _NEWER_KEYS_READ: Final = 1000

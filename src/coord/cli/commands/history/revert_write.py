@@ -21,8 +21,8 @@ from coord.client.admin.history import KeyChange, revert_report
 from coord.client.sync import for_commands
 from coord.client.sync.client import BlockingClient
 from coord.client.txn import Compare, Operation, lease_of, mod_revision, value
+from coord.command_base.errors import CommandError
 from coord.text.quoting import quote
-from coord.tools.errors import CommandError
 
 _ROUNDS: Final = 5
 _GROUP: Final = 8

@@ -12,9 +12,9 @@ from coord.cli.flags import Parsed
 from coord.cli.stdio import show_message
 from coord.client.admin.history import DiffResponse
 from coord.client.sync.client import BlockingClient
+from coord.command_base.errors import CommandError, bad_arguments
 from coord.errors import Compacted, OutOfRange
 from coord.text.moments import TIME_EXAMPLES, end_of_second_ms, parse_time_ms, understood
-from coord.tools.errors import CommandError, bad_arguments
 
 
 class Moment(NamedTuple):

@@ -10,17 +10,17 @@ from coord.cli.commands.hosts import setup
 from coord.cli.flags import Flag, Parsed, refuse_extra_arguments
 from coord.cli.global_flags import Settings, cluster_errors
 from coord.cli.stdio import show_message
+from coord.command_base.errors import CommandError, file_errors
 from coord.config import read_file
+from coord.hosts.setup import checks
+from coord.hosts.setup.progress import LEAVE, read_progress
 from coord.store.data_directory import LEFT_NAME, LOST_AND_FOUND
-from coord.tools.errors import CommandError, file_errors
-from coord.tools.setup import checks
-from coord.tools.setup.progress import LEAVE, read_progress
 
 
 def _leave(line: Parsed, settings: Settings) -> None:
     refuse_extra_arguments(line)
     # This import is lazy, because it loads `cryptography`.
-    from coord.tools.setup.leaving import Leaving, remove_files, report_backup_timer, report_kept
+    from coord.hosts.setup.leaving import Leaving, remove_files, report_backup_timer, report_kept
 
     layout = setup.layout_of(line)
     if "dir" not in line.given:

@@ -9,11 +9,11 @@ from coord.cli.command import Command, Group
 from coord.cli.flags import Flag, Parsed, list_value, plain_uint, refuse_extra_arguments
 from coord.cli.global_flags import Settings
 from coord.cli.stdio import show, show_message
+from coord.command_base.errors import CommandError, bad_arguments
+from coord.hosts.member_names import find_member, members_called, names_hint
+from coord.hosts.setup.keys import STAYS_OPEN, requires_keys
 from coord.text.member_name import member_name
 from coord.text.shell import for_shell
-from coord.tools.errors import CommandError, bad_arguments
-from coord.tools.member_names import find_member, members_called, names_hint
-from coord.tools.setup.keys import STAYS_OPEN, requires_keys
 
 if TYPE_CHECKING:
     from coord.protocol.entries import Member

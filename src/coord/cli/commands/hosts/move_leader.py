@@ -7,7 +7,7 @@ from coord.cli.commands.hosts.member import IDS_HINT, member_id
 from coord.cli.flags import Parsed
 from coord.cli.global_flags import Settings
 from coord.cli.stdio import show
-from coord.tools.errors import CommandError, bad_arguments
+from coord.command_base.errors import CommandError, bad_arguments
 
 
 def _move_leader(line: Parsed, settings: Settings) -> None:

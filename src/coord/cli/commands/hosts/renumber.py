@@ -7,18 +7,18 @@ from coord.cli.commands.hosts.setup import HOST_FLAGS, address_of, existing_host
 from coord.cli.flags import Flag, Parsed, list_value, refuse_extra_arguments, text_value
 from coord.cli.global_flags import Settings, cluster_errors
 from coord.cli.stdio import show_message
+from coord.command_base.errors import bad_arguments, file_errors
 from coord.config import Url
 from coord.config.addresses import parse_url
 from coord.files.host_files import SEEDS_MAX
-from coord.tools.cert_subjects import read_host
-from coord.tools.errors import bad_arguments, file_errors
-from coord.tools.profile_file import with_values
-from coord.tools.setup import checks
+from coord.hosts.cert_subjects import read_host
+from coord.hosts.profile_edits import with_values
+from coord.hosts.setup import checks
 
 
 def _renumber(line: Parsed, settings: Settings) -> None:
-    from coord.tools.setup.host import Host  # imported lazily: these modules load `cryptography`
-    from coord.tools.setup.renumber import Renumbering, moved_urls
+    from coord.hosts.setup.host import Host  # imported lazily: these modules load `cryptography`
+    from coord.hosts.setup.renumber import Renumbering, moved_urls
 
     refuse_extra_arguments(line)
     if len(line.texts("member")) > SEEDS_MAX:

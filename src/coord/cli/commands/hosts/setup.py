@@ -17,20 +17,20 @@ from coord.cli.global_flags import Settings, cluster_errors
 from coord.cli.join_token import HINT, read_token
 from coord.cli.stdio import report_ignored, show, show_message
 from coord.client.connection.profile import render_profile
+from coord.command_base.errors import CommandError, bad_arguments, file_errors
 from coord.config import OPTIONS, ServeConfig, Url, load, read_file
 from coord.config.serve import CLIENT_URL_DEFAULT
-from coord.protocol.invites import Token
-from coord.tools.cert_subjects import read_host
-from coord.tools.errors import CommandError, bad_arguments, file_errors
-from coord.tools.setup import checks, copies, membership
-from coord.tools.setup.exchange import members_in
-from coord.tools.setup.layout import Layout, render_settings
-from coord.tools.setup.progress import Stage, read_progress, refuse_while_leaving
-from coord.tools.setup.systemd import Systemd
+from coord.hosts.cert_subjects import read_host
+from coord.hosts.setup import checks, copies, membership
+from coord.hosts.setup.exchange import members_in
+from coord.hosts.setup.layout import Layout, render_settings
+from coord.hosts.setup.progress import Stage, read_progress, refuse_while_leaving
+from coord.hosts.setup.systemd import Systemd
+from coord.protocol.access.invites import Token
 
 if TYPE_CHECKING:
-    from coord.tools.setup.host import Host
-    from coord.tools.setup.steps import Setup
+    from coord.hosts.setup.host import Host
+    from coord.hosts.setup.steps import Setup
 
 Kind = TypeVar("Kind", bound="Host")
 SYSTEMD: Final = Systemd(Path("/"))
@@ -54,7 +54,7 @@ def _init(line: Parsed, settings: Settings) -> None:
             _show_files(setup)
             return
         from coord.cli.commands.backups.snapshot.founding import backup_of  # lazy: loads `cryptography`
-        from coord.tools.setup.saved import read_saved_ca
+        from coord.hosts.setup.saved import read_saved_ca
 
         ca = read_saved_ca(Path(line.text("ca")).expanduser()) if "ca" in line.given else None
         setup.init(show_tokens, backup_of(line) if "from" in line.given else None, ca)
@@ -157,7 +157,7 @@ def _load(layout: Layout, text: str, flags: dict[str, str] | None = None) -> Ser
 
 
 def _setup(line: Parsed, name: str, members: Sequence[Url]) -> Setup:
-    from coord.tools.setup.steps import Setup  # imported lazily: it loads `cryptography`
+    from coord.hosts.setup.steps import Setup  # imported lazily: it loads `cryptography`
 
     layout = layout_of(line)
     text = _kept_settings(line, layout) if _has_settings(layout) else _new_settings(line, layout, name, members)

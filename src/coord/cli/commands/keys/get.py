@@ -15,8 +15,8 @@ from coord.cli.stdio import show
 from coord.client.pages import Cursor, is_in_key_order, pages
 from coord.client.requests import RangeOptions
 from coord.client.responses import RangeResponse
+from coord.command_base.errors import EXIT_FEATURE, CommandError, bad_arguments, describe_error
 from coord.errors import ApiError, ClientError
-from coord.tools.errors import EXIT_FEATURE, CommandError, bad_arguments, describe_error
 from coord.types import SortOrder, SortTarget, prefix_end
 
 if TYPE_CHECKING:

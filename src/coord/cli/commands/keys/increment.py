@@ -10,7 +10,7 @@ from coord.cli.flags import Flag, Parsed, plain_int, refuse_extra_arguments, sec
 from coord.cli.global_flags import Settings
 from coord.cli.signals import ttl_of
 from coord.cli.stdio import show
-from coord.tools.errors import bad_arguments
+from coord.command_base.errors import bad_arguments
 
 
 def _increment(line: Parsed, settings: Settings) -> None:

@@ -14,6 +14,8 @@ from coord.cli.output.printer import Printer, Report
 from coord.cli.stdio import show, show_message
 from coord.client.responses import LeaseLeasesResponse
 from coord.client.sync.client import BlockingClient
+from coord.command_base.errors import EXIT_CONNECTION, bad_arguments
+from coord.command_base.wait import Wait
 from coord.errors import (
     ApiError,
     CoordError,
@@ -22,8 +24,6 @@ from coord.errors import (
 )
 from coord.text.moments import local_time
 from coord.text.printable import printable
-from coord.tools.errors import EXIT_CONNECTION, bad_arguments
-from coord.tools.wait import Wait
 from coord.types import LeaseId
 
 _RENEWALS_PER_TTL: Final = 3

@@ -19,8 +19,8 @@ from coord.cli.stdin import Lines
 from coord.cli.stdio import report_ignored, show
 from coord.client import op
 from coord.client.txn import Compare, Operation
+from coord.command_base.errors import EXIT_INPUT, SHOWN_MAX, CommandError, bad_arguments
 from coord.text.quoting import quote, unquote
-from coord.tools.errors import EXIT_INPUT, SHOWN_MAX, CommandError, bad_arguments
 from coord.types import CompareResult, CompareTarget
 
 T = TypeVar("T")

@@ -25,9 +25,9 @@ from coord.cli.stdio import exit_when_reader_closes, report_ignored, show, show_
 from coord.client.responses import Batch, Header
 from coord.client.sync.client import BlockingClient
 from coord.client.sync.watch import BlockingWatch
+from coord.command_base.errors import EXIT_ARGUMENTS, EXIT_INPUT, EXIT_INTERRUPTED, CommandError, bad_arguments
 from coord.errors import ApiError, Compacted, ConnectionFailed
 from coord.text.quoting import quote
-from coord.tools.errors import EXIT_ARGUMENTS, EXIT_INPUT, EXIT_INTERRUPTED, CommandError, bad_arguments
 from coord.types import Revision
 
 FLAGS: Final = (

@@ -17,10 +17,10 @@ from coord.cli.signals import Interrupted, interruptible
 from coord.cli.stdio import exit_when_reader_closes, show, show_message
 from coord.client.admin.locks import LockRequest, LocksResponse
 from coord.client.sync.client import BlockingClient
+from coord.command_base.errors import CommandError, bad_arguments
+from coord.command_base.wait import may_pass
 from coord.errors import CoordError, FenceLost, ResourceExhausted
 from coord.text.printable import printable
-from coord.tools.errors import CommandError, bad_arguments
-from coord.tools.wait import may_pass
 
 _POLL_S: Final = 0.5
 """With `--watch`, the locks are listed again at this interval: often enough for a person, and cheap for the node."""

@@ -13,6 +13,7 @@ from coord.cli.command import Command
 from coord.cli.flags import Flag, Parsed, duration_value, text_value
 from coord.cli.global_flags import Settings, cluster_errors
 from coord.cli.guarded_command import Stopped, run_guarded
+from coord.cli.guardian.launcher import check_executable
 from coord.cli.signals import TTL, Interrupted, interrupted_waiting, interruptible, ttl_of
 from coord.cli.stdio import show_message
 from coord.cli.waiting import holding
@@ -22,8 +23,7 @@ from coord.client.recipes.workers.once.steps import AlreadyDone, caller_of, clas
 from coord.client.recipes.workers.once.sync import BlockingRun
 from coord.client.recipes.workers.work.steps import TimeLimitExceeded, Work
 from coord.client.recipes.workers.work.sync import BlockingWorkContext
-from coord.tools.errors import CommandError, bad_arguments
-from coord.tools.guardian.launcher import check_executable
+from coord.command_base.errors import CommandError, bad_arguments
 
 _USAGE: Final = "<name> (--cron EXPRESSION | --every PERIOD | --id ID) -- command [arguments]"
 _TIMED_OUT: Final = 124

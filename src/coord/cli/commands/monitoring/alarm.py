@@ -6,7 +6,7 @@ from coord.cli.command import Command, Group
 from coord.cli.flags import Parsed
 from coord.cli.global_flags import Settings
 from coord.cli.stdio import show
-from coord.tools.errors import bad_arguments
+from coord.command_base.errors import bad_arguments
 
 
 def _list(line: Parsed, settings: Settings) -> None:

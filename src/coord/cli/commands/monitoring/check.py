@@ -12,12 +12,12 @@ from coord.cli.flags import Flag, Parsed, duration_value, refuse_extra_arguments
 from coord.cli.global_flags import Settings, cluster_errors
 from coord.cli.output.json import document
 from coord.cli.stdio import show, show_progress
+from coord.command_base.errors import EXIT_ERROR, EXIT_FEATURE, EXIT_INPUT, CommandError
 from coord.text.printable import join_lines
 from coord.text.quoting import quote
-from coord.tools.errors import EXIT_ERROR, EXIT_FEATURE, EXIT_INPUT, CommandError
 
 if TYPE_CHECKING:
-    from coord.tools.perf_load import Report
+    from coord.cli.commands.monitoring.perf_load import Report
 
 _LOADS: Final = {"s": (150, 50), "m": (1000, 200), "l": (8000, 500), "xl": (15_000, 1000)}
 """For each size of `--load`: the number of puts per second, and the number of concurrent callers."""
@@ -68,7 +68,7 @@ def _run_load(settings: Settings, rate: int, callers: int, prefix: str, duration
     import trio
 
     import coord
-    from coord.tools.perf_load import Model, generate_load
+    from coord.cli.commands.monitoring.perf_load import Model, generate_load
 
     def progress(elapsed_s: float) -> None:
         show_progress(f"{elapsed_s:3.0f} / {duration_s:g} s")

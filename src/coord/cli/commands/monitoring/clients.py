@@ -8,9 +8,9 @@ from coord.cli.global_flags import Settings
 from coord.cli.output.printer import Report
 from coord.cli.output.rows import show_size
 from coord.cli.stdio import show
+from coord.command_base.errors import CommandError, bad_arguments
 from coord.limits import LISTED_MAX
 from coord.protocol.connections import ORDERS, Connection
-from coord.tools.errors import CommandError, bad_arguments
 
 _HEADER = ("name", "user", "address", "protocol", "node", ">requests/s", ">bytes/s", ">watches", ">leases", ">behind")
 

@@ -11,6 +11,7 @@ from typing import Final, TypeVar
 from attrs import evolve
 
 from coord.cli.command import Command, Group
+from coord.cli.commands.monitoring.mixed_clusters import why_mixed
 from coord.cli.flags import Flag, Parsed, etcdctl_int_value, refuse_extra_arguments
 from coord.cli.global_flags import Settings, cluster_errors
 from coord.cli.output.printer import EndpointHash, EndpointStatus, Report
@@ -20,11 +21,10 @@ from coord.cli.stdio import show, show_message
 from coord.client.connection.endpoints import over_tcp, parse_endpoint
 from coord.client.responses import Health
 from coord.client.sync.client import BlockingClient
+from coord.command_base.errors import CommandError, describe_error
 from coord.errors import ApiError, ClientError, Kind, kind_of
 from coord.protocol.cluster_ids import is_related
 from coord.protocol.entries import Member
-from coord.tools.errors import CommandError, describe_error
-from coord.tools.mixed_clusters import why_mixed
 from coord.transport.resolver import address_of, look_up, numeric
 
 T = TypeVar("T")

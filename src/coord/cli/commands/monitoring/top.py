@@ -16,14 +16,14 @@ import trio
 
 import coord
 from coord.cli.command import Command
+from coord.cli.commands.monitoring.mixed_clusters import why_mixed
 from coord.cli.flags import Parsed, refuse_extra_arguments
 from coord.cli.global_flags import Settings, cluster_errors
 from coord.cli.output.json import document
 from coord.cli.output.top import ROWS_MAX, Part, View, as_object, layout
 from coord.cli.stdio import show
+from coord.command_base.errors import CommandError, describe_error
 from coord.errors import ApiError, ClientError, DeadlineExceeded
-from coord.tools.errors import CommandError, describe_error
-from coord.tools.mixed_clusters import why_mixed
 
 _INTERVAL_S: Final = 1.0
 """How often most sections of the screen are refreshed. Nodes sample their load only once a second."""

@@ -12,12 +12,12 @@ from coord.cli.commands.nodes.serve import run_node
 from coord.cli.flags import Flag, Parsed, text_value
 from coord.cli.global_flags import Settings
 from coord.cli.stdio import show
+from coord.command_base.errors import CommandError
 from coord.config import read_file
 from coord.config.etcd.sources import parse_flags
 from coord.config.etcd.translate import load_etcd
 from coord.disk import RealDisk
 from coord.errors import ConfigError, DiskError
-from coord.tools.errors import CommandError
 
 _HINT = "Run 'coord etcd --help' for usage."
 

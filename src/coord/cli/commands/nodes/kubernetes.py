@@ -18,15 +18,15 @@ from coord.cli.commands.nodes.serve import OPTION_FLAGS, load_settings, run_node
 from coord.cli.flags import Flag, Parsed, duration_value, int_value, refuse_extra_arguments, text_value
 from coord.cli.global_flags import Settings
 from coord.cli.stdio import show_message
+from coord.command_base.errors import CommandError, bad_arguments, file_errors
 from coord.config import ServeConfig
 from coord.disk import RealDisk
 from coord.errors import ConfigError
+from coord.hosts.kubernetes.api import ApiServer
+from coord.hosts.kubernetes.ca import MountedCa, root_profile
+from coord.hosts.kubernetes.pod import LiveValues, Pod, settings_of_pod
+from coord.hosts.kubernetes.release import Release
 from coord.store.snapshot.contents import Contents
-from coord.tools.errors import CommandError, bad_arguments, file_errors
-from coord.tools.kubernetes.api import ApiServer
-from coord.tools.kubernetes.ca import MountedCa, root_profile
-from coord.tools.kubernetes.pod import LiveValues, Pod, settings_of_pod
-from coord.tools.kubernetes.release import Release
 
 
 def _release(line: Parsed) -> Release:
@@ -64,8 +64,8 @@ def _member(line: Parsed, settings: Settings) -> None:
 def _delay_stop(line: Parsed, settings: Settings) -> None:
     # Imported lazily: a member's node is started from this module too, and would otherwise keep the client library in
     # memory for its whole life.
-    from coord.tools.kubernetes.members import Members, connect
-    from coord.tools.kubernetes.rollout import Rollout
+    from coord.hosts.kubernetes.members import Members, connect
+    from coord.hosts.kubernetes.rollout import Rollout
 
     release = _release(line)
     rollout = Rollout(release, ApiServer.of_pod(os.environ), show_message)
@@ -78,9 +78,9 @@ def _restore(values: LiveValues, config: ServeConfig, file: Path, path: Path) ->
     from coord.cli.commands.backups.snapshot.etcd_counts import compare
     from coord.cli.commands.backups.snapshot.files import open_snapshot
     from coord.cli.commands.backups.snapshot.restore import founders_of
+    from coord.hosts.earlier_revisions import Traces
     from coord.store.offline.policy import IN_POD
     from coord.store.offline.restore import restore
-    from coord.tools.earlier_revisions import Traces
 
     random64 = partial(random.SystemRandom().randrange, 1, 2**64)
     traces = Traces.around(config, file)
@@ -118,7 +118,7 @@ def _check_settings(release: Release, settings: Mapping[str, str]) -> ServeConfi
 
 def _run_job(name: str, line: Parsed, settings: Settings) -> None:
     # Imported lazily: the Jobs need the client library, which a member's node should not load.
-    from coord.tools.kubernetes.jobs import Job, Values
+    from coord.hosts.kubernetes.jobs import Job, Values
 
     release = _release(line)
     config = _check_settings(release, line.given.get("settings", {}))

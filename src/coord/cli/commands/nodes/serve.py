@@ -17,13 +17,13 @@ import click
 from coord.cli.command import Command
 from coord.cli.flags import Flag, Parsed, bool_text, text_value
 from coord.cli.global_flags import Settings
+from coord.command_base.errors import CommandError, bad_arguments
 from coord.config import OPTIONS, ServeConfig, load, read_file
 from coord.config.load import check_place_of_new_member
 from coord.errors import ConfigError
 from coord.files.host_files import HostFiles
-from coord.protocol.ca_state import CaState
+from coord.protocol.access.ca_state import CaState
 from coord.text.printable import join_lines
-from coord.tools.errors import CommandError, bad_arguments
 
 if TYPE_CHECKING:
     from coord.server.platform import Platform
@@ -142,8 +142,8 @@ def make_certificate(
     `ca` holds the certificate file and the key file of the cluster's CA. Without it, the certificate is self-signed.
     """
     try:
-        from coord.tools.certs.cluster_ca import sign_node
-        from coord.tools.certs.files import make_self_signed
+        from coord.hosts.certs.cluster_ca import sign_node
+        from coord.hosts.certs.files import make_self_signed
 
         if ca is None:
             make_self_signed(directory, hosts, days)
@@ -157,7 +157,7 @@ def make_certificate(
 def make_successor(state: CaState) -> tuple[str, str, str]:
     """Create the CA that replaces the cluster's current CA in a rotation. Raises `ConfigError`."""
     try:
-        from coord.tools.certs.cluster_ca import new_successor
+        from coord.hosts.certs.cluster_ca import new_successor
 
         return new_successor(state)
     except CommandError as failure:

@@ -14,7 +14,7 @@ from coord.cli.output.printer import ServiceUpdate
 from coord.cli.signals import Interrupted, interruptible
 from coord.cli.stdio import exit_when_reader_closes, show, show_message
 from coord.client.recipes.views.discovery.sync import BlockingDiscovery
-from coord.tools.errors import bad_arguments
+from coord.command_base.errors import bad_arguments
 
 _POLL_S: Final = 0.2
 """With `--watch`, the locally cached instances are checked for changes this often. The check sends no request, and the

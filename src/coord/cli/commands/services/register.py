@@ -18,8 +18,8 @@ from coord.cli.stdio import show, show_message
 from coord.cli.waiting import holding
 from coord.client.recipes.session.sync import BlockingSession
 from coord.client.recipes.views.registration.sync import BlockingRegistration
+from coord.command_base.errors import bad_arguments
 from coord.text.quoting import quote
-from coord.tools.errors import bad_arguments
 
 _POLL_S: Final = 0.2
 """The registration's local state is checked this often for changes to print. The check sends no request, and the delay

@@ -7,16 +7,16 @@ from pathlib import Path
 from typing import Final
 
 from coord.cli.command import Command, Group
+from coord.cli.commands.users.recent_logins import recent_logins
 from coord.cli.commands.users.user import INTERACTIVE, new_password
 from coord.cli.flags import Flag, Parsed, text_value
 from coord.cli.global_flags import Settings
 from coord.cli.output.printer import Report
-from coord.cli.recent_logins import recent_logins
 from coord.cli.stdio import show
+from coord.command_base.errors import CommandError, bad_arguments
+from coord.command_base.wait import Wait
 from coord.errors import FailedPrecondition, Kind
-from coord.protocol.passwords import RESET_FILE, SALT_BYTES, hash_password
-from coord.tools.errors import CommandError, bad_arguments
-from coord.tools.wait import Wait
+from coord.protocol.access.passwords import RESET_FILE, SALT_BYTES, hash_password
 
 _RESET_TIMEOUT_S: Final = 30.0
 """How long `reset-root` waits for the node to pick up the file with the new password: enough for an election and a

@@ -8,16 +8,16 @@ from typing import TYPE_CHECKING, Final
 
 from coord.cli.command import Command, Group
 from coord.cli.commands.users.cert_keys import addresses_of
+from coord.cli.commands.users.recent_logins import recent_logins
 from coord.cli.flags import Flag, Parsed, duration_value, refuse_extra_arguments
 from coord.cli.global_flags import Settings
 from coord.cli.output.printer import text_lines
-from coord.cli.recent_logins import recent_logins
 from coord.cli.stdio import show, show_message
-from coord.protocol.ca_state import Phase
-from coord.protocol.invites import parse_record
+from coord.command_base.errors import CommandError
+from coord.hosts.setup.rotation import CaStatus, settled, take_step
+from coord.protocol.access.ca_state import Phase
+from coord.protocol.access.invites import parse_record
 from coord.text.printable import printable
-from coord.tools.errors import CommandError
-from coord.tools.setup.rotation import CaStatus, settled, take_step
 
 if TYPE_CHECKING:
     from coord.client.sync.client import BlockingClient

@@ -15,22 +15,22 @@ from coord.cli.flags import Flag, Parsed, days_value, text_value
 from coord.cli.global_flags import GLOBAL_FLAGS, Settings
 from coord.cli.output.printer import Report, text_lines
 from coord.cli.stdio import show
+from coord.command_base.errors import CommandError, bad_arguments
+from coord.hosts.cert_subjects import CA_DAYS, CERTIFICATE_DAYS, read_client, read_cluster, read_days, read_hosts
 from coord.text.printable import printable
 from coord.text.redaction import redact
 from coord.text.shell import for_shell
-from coord.tools.cert_subjects import CA_DAYS, CERTIFICATE_DAYS, read_client, read_cluster, read_days, read_hosts
-from coord.tools.errors import CommandError, bad_arguments
 
 if TYPE_CHECKING:
-    from coord.tools.certs.issue import KeyPair
+    from coord.hosts.certs.issue import KeyPair
 
 
 def _ca(line: Parsed, settings: Settings) -> None:
     if line.words:
         raise bad_arguments(f"coord cert ca takes no arguments, but got {line.words[0]}")
     days = read_days(line.number("days"))
-    from coord.tools.certs.files import CA
-    from coord.tools.certs.issue import make_ca
+    from coord.hosts.certs.files import CA
+    from coord.hosts.certs.issue import make_ca
 
     _write(line, {CA: make_ca(datetime.now(UTC), days)})
 
@@ -42,8 +42,8 @@ def _node(line: Parsed, settings: Settings) -> None:
         )
     hosts = read_hosts(line.words)
     days = read_days(line.number("days"))
-    from coord.tools.certs.files import read_ca
-    from coord.tools.certs.issue import make_node
+    from coord.hosts.certs.files import read_ca
+    from coord.hosts.certs.issue import make_node
 
     now = datetime.now(UTC)
     ca = read_ca(Path(line.text("dir")), now)
@@ -53,8 +53,8 @@ def _node(line: Parsed, settings: Settings) -> None:
 def _cluster(line: Parsed, settings: Settings) -> None:
     nodes = read_cluster(line.words)
     days = read_days(line.number("days"))
-    from coord.tools.certs.files import read_or_make_ca
-    from coord.tools.certs.issue import make_node
+    from coord.hosts.certs.files import read_or_make_ca
+    from coord.hosts.certs.issue import make_node
 
     now = datetime.now(UTC)
     ca, made = read_or_make_ca(Path(line.text("dir")), now)
@@ -64,9 +64,9 @@ def _cluster(line: Parsed, settings: Settings) -> None:
 def _client(line: Parsed, settings: Settings) -> None:
     name = read_client(line.words)
     days = read_days(line.number("days"))
-    from coord.tools.certs.cluster_ca import read_signers
-    from coord.tools.certs.issue import make_client
-    from coord.tools.setup.layout import Layout
+    from coord.hosts.certs.cluster_ca import read_signers
+    from coord.hosts.certs.issue import make_client
+    from coord.hosts.setup.layout import Layout
 
     now = datetime.now(UTC)
     directory = Path(line.text("dir"))
@@ -86,8 +86,8 @@ def _client(line: Parsed, settings: Settings) -> None:
 
 def _write(line: Parsed, pairs: dict[str, KeyPair], current_ca: Path | None = None) -> None:
     """Write each certificate and key in `pairs` to NAME.crt and NAME.key, and print the list of files."""
-    from coord.tools.certs.describe import names
-    from coord.tools.certs.files import CA, pair_paths, write_all
+    from coord.hosts.certs.describe import names
+    from coord.hosts.certs.files import CA, pair_paths, write_all
 
     directory = Path(line.text("dir"))
     write_all(directory, pairs, replace=line.on("force"))
@@ -114,8 +114,8 @@ def _write(line: Parsed, pairs: dict[str, KeyPair], current_ca: Path | None = No
 
 
 def _show(line: Parsed, settings: Settings) -> None:
-    from coord.tools.certs.describe import describe
-    from coord.tools.certs.files import load_with_key_and_ca
+    from coord.hosts.certs.describe import describe
+    from coord.hosts.certs.files import load_with_key_and_ca
 
     directory = Path(line.text("dir"))
     paths = [Path(word) for word in line.words] or sorted(directory.glob("*.crt"))

@@ -14,16 +14,16 @@ from coord.cli.flags import Flag, Parsed, refuse_extra_arguments, text_value
 from coord.cli.global_flags import Settings
 from coord.cli.output.printer import text_lines
 from coord.cli.stdio import show, show_message
+from coord.command_base.errors import CommandError, bad_arguments, file_errors
 from coord.errors import FailedPrecondition, Kind
 from coord.text.printable import printable
 from coord.text.shell import for_shell
-from coord.tools.errors import CommandError, bad_arguments, file_errors
 
 if TYPE_CHECKING:
     from coord.client.responses import AuthResponse
     from coord.client.sync.client import BlockingClient
+    from coord.hosts.setup.keys import KeyStatus
     from coord.protocol.entries import Member
-    from coord.tools.setup.keys import KeyStatus
 
 _NOT_FROM_INIT: Final = "this command works only on clusters created by 'coord init'"
 
@@ -34,8 +34,8 @@ def _read(line: Parsed) -> tuple[str, bytes]:
         raise bad_arguments(
             "this command requires exactly one certificate file as its argument", "for example: certs/alice.crt"
         )
-    from coord.tools.certs.describe import common_name
-    from coord.tools.certs.files import is_ca, read_certificates
+    from coord.hosts.certs.describe import common_name
+    from coord.hosts.certs.files import is_ca, read_certificates
     from coord.transport.tls.context import read_pem
     from coord.transport.tls.der import key_in
 
@@ -51,7 +51,7 @@ def _read(line: Parsed) -> tuple[str, bytes]:
 
 
 def _register(line: Parsed, settings: Settings) -> None:
-    from coord.tools.setup.keys import key_status, set_user_key
+    from coord.hosts.setup.keys import key_status, set_user_key
 
     user, key = _read(line)
 
@@ -81,7 +81,7 @@ def _register(line: Parsed, settings: Settings) -> None:
 
 
 def _unregister(line: Parsed, settings: Settings) -> None:
-    from coord.tools.setup.keys import requires_keys, set_user_key
+    from coord.hosts.setup.keys import requires_keys, set_user_key
 
     if line.text("all-of"):
         refuse_extra_arguments(line)
@@ -100,7 +100,7 @@ def _unregister(line: Parsed, settings: Settings) -> None:
 
 
 def _require(line: Parsed, settings: Settings) -> None:
-    from coord.tools.setup.keys import key_status, require_keys
+    from coord.hosts.setup.keys import key_status, require_keys
 
     refuse_extra_arguments(line)
     with settings.client() as client:
@@ -132,7 +132,7 @@ def _ask(settings: Settings, member: Member) -> KeyStatus:
 
     Raises `CommandError` if it does not answer, or if it would be locked out once only registered keys are accepted.
     """
-    from coord.tools.setup.keys import key_status
+    from coord.hosts.setup.keys import key_status
 
     try:
         with evolve(settings, endpoints=member.client_urls).client() as client:

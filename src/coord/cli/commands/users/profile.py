@@ -5,15 +5,15 @@ from __future__ import annotations
 from pathlib import Path
 
 from coord.cli.command import Command, Group
-from coord.cli.current_profile import changes, current_profile, settings_for
+from coord.cli.commands.users.current_profile import changes, current_profile, settings_for
+from coord.cli.commands.users.saving_profiles import change_profile
 from coord.cli.flags import Parsed
 from coord.cli.global_flags import Settings, cluster_errors
 from coord.cli.output.printer import text_lines
-from coord.cli.saving_profiles import change_profile
 from coord.cli.stdio import show
 from coord.client.connection.profile import Profile, read_profile
+from coord.command_base.errors import CommandError, bad_arguments, file_errors
 from coord.errors import ConnectionFailed
-from coord.tools.errors import CommandError, bad_arguments, file_errors
 
 _NOT_ITS_OWN = ("user", "password", "cert", "key", "insecure-skip-tls-verify")
 

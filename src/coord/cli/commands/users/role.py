@@ -9,8 +9,8 @@ from coord.cli.command import Command, Group
 from coord.cli.flags import Flag, Parsed
 from coord.cli.global_flags import Settings
 from coord.cli.stdio import show
+from coord.command_base.errors import CommandError, bad_arguments
 from coord.errors import InvalidArgument, Kind
-from coord.tools.errors import CommandError, bad_arguments
 
 if TYPE_CHECKING:
     from coord.client.responses import AuthResponse

@@ -7,8 +7,8 @@ import pytest
 from coord.cli.commands.backups.snapshot.destination import destination_of
 from coord.cli.commands.backups.snapshot.save import save
 from coord.cli.flags import parse
-from coord.tools.bucket.url import BucketUrl
-from coord.tools.errors import CommandError
+from coord.command_base.errors import CommandError
+from coord.copying.bucket.url import BucketUrl
 
 
 def read(*words: str) -> tuple[BucketUrl | None, int]:

@@ -16,10 +16,10 @@ from bench.launcher import free_port
 from coord.cli.commands.backups.snapshot.download import fetch, to_file, to_pipe
 from coord.cli.global_flags import Settings, cluster_errors
 from coord.client.responses import Header, SnapshotResponse
+from coord.command_base.errors import CommandError
 from coord.errors import ApiError, DamageError, DeadlineExceeded, InvalidArgument, ResourceExhausted, no_leader
 from coord.etcd.files.bolt_pages import Meta
 from coord.store.snapshot.file import MAGIC
-from coord.tools.errors import CommandError
 from tests.cli.runners import clean_environ, run_here
 from tests.kill_points import kill_at_every_step
 from tests.store.offline.test_restore import make_snapshot

@@ -11,10 +11,10 @@ import pytest
 
 from bench.launcher import free_port
 from coord.cli.commands.backups.snapshot.bucket import Stored, pointing_to_list
+from coord.command_base.errors import CommandError, file_errors
 from coord.errors import DiskError
-from coord.tools.errors import CommandError, file_errors
 from tests.cli.runners import run_here
-from tests.tools.bucket.fake_s3 import Answer, FakeS3, fake_s3, refusal
+from tests.copying.bucket.fake_s3 import Answer, FakeS3, fake_s3, refusal
 
 FOLDER = "s3://vault/coord/"
 OLD = "coord-00000000000000ff-n1-20270101T030000Z-9.snapshot"

@@ -10,11 +10,11 @@ import pytest
 
 from coord.cli.commands.backups.snapshot.restore import FILE_FLAGS, replayed
 from coord.cli.flags import parse
+from coord.command_base.errors import CommandError
 from coord.errors import DataDirError, NodeError
 from coord.limits import KIB
 from coord.mvcc.revisions.restore import JUMP
 from coord.store.offline.replay import RestorePoint
-from coord.tools.errors import CommandError
 from coord.wal.recovery import recover
 from tests.kill_points import kill_at_every_step
 from tests.store.offline.test_replay import END, History, archive, backup, fill

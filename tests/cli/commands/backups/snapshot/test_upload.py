@@ -12,14 +12,14 @@ from coord.cli.commands.backups.snapshot import upload
 from coord.cli.flags import parse
 from coord.cli.global_flags import GLOBAL_FLAGS, Settings, cluster_errors, settings_of
 from coord.client.responses import Header, SnapshotResponse
+from coord.command_base.errors import CommandError
+from coord.copying.bucket import storage
+from coord.copying.bucket.url import parse_url
 from coord.errors import ConnectionFailed, FailedPrecondition, InvalidArgument, PermissionDenied, no_leader
 from coord.limits import GIB, MIB
-from coord.tools.bucket import storage
-from coord.tools.bucket.url import parse_url
-from coord.tools.errors import CommandError
+from tests.copying.bucket.fake_s3 import fake_s3
+from tests.copying.bucket.test_storage import done_but_failed, refuses
 from tests.store.offline.test_restore import make_snapshot
-from tests.tools.bucket.fake_s3 import fake_s3
-from tests.tools.bucket.test_storage import done_but_failed, refuses
 
 TIMEOUT = refuses(400, "RequestTimeout")
 

@@ -16,7 +16,7 @@ from coord.client.recipes.workers.once.retries import Retries
 from coord.client.work_keys.queue_counts import QueueCounts
 from coord.client.work_keys.records import RunRecord
 from coord.errors import CoordError, FenceLost, LockLost, QuotaExceeded, ResourceExhausted
-from coord.protocol.user_limits import limit_text
+from coord.protocol.access.user_limits import limit_text
 from tests.client.recipes.async_rig import ONE, run_scenario
 from tests.client.recipes.workers.supervisor import test_supervisor
 from tests.client.recipes.workers.supervisor.messages import without_ids

@@ -9,7 +9,7 @@ from coord.cli.commands.keys.get import GET_FLAGS
 from coord.cli.commands.keys.get import get as get_command
 from coord.cli.flags import Flag, Parsed, text_value
 from coord.cli.global_flags import Settings
-from coord.tools.errors import bad_arguments
+from coord.command_base.errors import bad_arguments
 
 
 def _export(line: Parsed, settings: Settings) -> None:

@@ -14,15 +14,15 @@ from coord.cli.global_flags import Settings
 from coord.cli.output.printer import Report
 from coord.cli.stdio import show, show_message
 from coord.client.connection.name import client_name
+from coord.command_base.errors import bad_arguments
+from coord.copying.importer.atomic_mirror import AtomicMirror
+from coord.copying.importer.etcd_snapshot import check_protected
+from coord.copying.importer.running_etcd import call_as_root, cut_over, read_auth
+from coord.copying.mirror.changes import TxnLimits
+from coord.copying.mirror.engine import RETRY_PAUSE_S
+from coord.copying.mirror.key_filter import KeyMapping
+from coord.copying.mirror.retries import Retries
 from coord.limits import MAX_TXN_OPS_DEFAULT, MIB
-from coord.tools.errors import bad_arguments
-from coord.tools.importer.atomic_mirror import AtomicMirror
-from coord.tools.importer.etcd_snapshot import check_protected
-from coord.tools.importer.running_etcd import call_as_root, cut_over, read_auth
-from coord.tools.mirror.changes import TxnLimits
-from coord.tools.mirror.engine import RETRY_PAUSE_S
-from coord.tools.mirror.key_filter import KeyMapping
-from coord.tools.mirror.retries import Retries
 
 
 def import_running(line: Parsed, settings: Settings) -> None:

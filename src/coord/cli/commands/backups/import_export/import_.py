@@ -21,14 +21,14 @@ from coord.cli.stdio import report_ignored, show, show_message
 from coord.cli.waiting import showing_warnings
 from coord.client.connection.name import client_name
 from coord.client.recipes.outages import WAIT_LOG
+from coord.command_base.errors import EXIT_INPUT, CommandError, bad_arguments
+from coord.copying.bucket.url import is_bucket_url
+from coord.copying.importer.batch import batch
+from coord.copying.importer.json_lines import read_pairs
+from coord.copying.importer.json_text import is_binary
+from coord.copying.importer.keys import ImportResult, import_keys
 from coord.errors import NodeError
 from coord.text.shell import for_shell
-from coord.tools.bucket.url import is_bucket_url
-from coord.tools.errors import EXIT_INPUT, CommandError, bad_arguments
-from coord.tools.importer.batch import batch
-from coord.tools.importer.json_lines import read_pairs
-from coord.tools.importer.json_text import is_binary
-from coord.tools.importer.keys import ImportResult, import_keys
 
 _RUNNING_ETCD_FLAGS: Final = (
     Flag(
@@ -133,7 +133,7 @@ def _import_file(file: BinaryIO, name: str, line: Parsed, settings: Settings) ->
         text = f"cannot import {name}, because {packing.description}: nothing was written"
         raise CommandError(text, status=EXIT_INPUT, hint=packing.hint(name, "> UNPACKED"))
     if is_binary(start):
-        from coord.tools.importer.etcd_snapshot import import_etcd  # imported lazily: it loads server code
+        from coord.copying.importer.etcd_snapshot import import_etcd  # imported lazily: it loads server code
 
         connect = partial(settings.client, exactly_once=True)
         return import_etcd(file, name, connect, is_dry_run, partial(spared, line=line), is_insecure=line.on("insecure"))

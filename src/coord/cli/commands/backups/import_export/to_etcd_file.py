@@ -19,13 +19,13 @@ from coord.cli.output.printer import Report
 from coord.cli.output.rows import human_bytes
 from coord.cli.signals import Interrupted, interruptible
 from coord.cli.stdio import show, show_progress
+from coord.command_base.errors import CommandError, bad_arguments, file_errors
+from coord.copying.bucket.url import is_url, parse_url
 from coord.disk import RealFile
 from coord.etcd.files.from_etcd import joined
 from coord.etcd.files.to_etcd import write_etcd
 from coord.limits import MIB
 from coord.text.shell import for_shell
-from coord.tools.bucket.url import is_url, parse_url
-from coord.tools.errors import CommandError, bad_arguments, file_errors
 
 
 @contextmanager

@@ -13,18 +13,18 @@ from attrs import evolve, frozen
 
 from coord.cli.output.rows import human_bytes
 from coord.cli.stdio import show_message, show_progress
+from coord.command_base.errors import CommandError
+from coord.copying.bucket.failures import DeniedError, MissingError, OddNameError
+from coord.copying.bucket.names import Named, backups_among, highest, newest
+from coord.copying.bucket.url import BucketUrl, parse_url
 from coord.errors import DamageError
 from coord.text.shell import for_shell
-from coord.tools.bucket.failures import DeniedError, MissingError, OddNameError
-from coord.tools.bucket.names import Named, backups_among, highest, newest
-from coord.tools.bucket.url import BucketUrl, parse_url
-from coord.tools.errors import CommandError
 
 if TYPE_CHECKING:
     from _typeshed import WriteableBuffer
 
+    from coord.copying.bucket.storage import Storage, Version
     from coord.store.offline.policy import Policy
-    from coord.tools.bucket.storage import Storage, Version
 
 
 def storage_of(url: BucketUrl, silence_s: float = 0) -> Storage:
@@ -32,7 +32,7 @@ def storage_of(url: BucketUrl, silence_s: float = 0) -> Storage:
     from coord.cli.daemon import require
 
     require("obstore", "obstore")
-    from coord.tools.bucket.storage import Storage
+    from coord.copying.bucket.storage import Storage
 
     return Storage.of(url, silence_s)
 

@@ -12,8 +12,8 @@ from typing import Final
 from coord.cli.commands.backups.snapshot.files import file_of
 from coord.cli.flags import Parsed
 from coord.cli.stdio import show_message
-from coord.tools.bucket.url import EXAMPLE, BucketUrl, is_url, parse_url
-from coord.tools.errors import CommandError, bad_arguments
+from coord.command_base.errors import CommandError, bad_arguments
+from coord.copying.bucket.url import EXAMPLE, BucketUrl, is_url, parse_url
 
 _COMMENT: Final = re.compile(r"(^|[\s/])#")
 _OWN_LINE: Final = "in an environment file such as backup.env, a comment needs a line of its own"

@@ -16,10 +16,10 @@ from coord.cli.global_flags import Settings
 from coord.cli.output.printer import Report
 from coord.cli.stdio import show
 from coord.codec import decode_trusted
+from coord.command_base.errors import CommandError, bad_arguments, file_errors
 from coord.store.layout import CHECKSUM_BYTES, RECORDS
 from coord.store.snapshot.contents import ContentsCollector
 from coord.store.snapshot.file import scan_snapshot
-from coord.tools.errors import CommandError, bad_arguments, file_errors
 
 _DIFFERENT: Final = 1
 _FAILED: Final = 2

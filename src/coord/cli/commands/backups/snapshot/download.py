@@ -19,12 +19,12 @@ from coord.cli.global_flags import Settings
 from coord.cli.output.rows import human_bytes
 from coord.cli.stdio import show_message, show_progress
 from coord.client.core.retry import is_outage
+from coord.command_base.errors import CommandError, NotYetError
+from coord.command_base.wait import Wait
 from coord.errors import CoordError, DeadlineExceeded, FailedPrecondition, ResourceExhausted, Unavailable
 from coord.limits import KIB, MIB
 from coord.store.snapshot.contents import Contents, inspect
 from coord.store.snapshot.file import Read
-from coord.tools.errors import CommandError, NotYetError
-from coord.tools.wait import Wait
 
 if TYPE_CHECKING:
     from coord.client.sync.client import BlockingClient

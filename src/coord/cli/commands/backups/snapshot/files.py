@@ -14,6 +14,9 @@ from typing import BinaryIO, Final, Protocol, runtime_checkable
 from coord.cli.commands.backups.packed_files import START_BYTES, packing_of
 from coord.cli.commands.backups.snapshot.bucket import Stored, list_hint, pointing_to_list
 from coord.cli.flags import Parsed
+from coord.command_base.errors import CommandError, bad_arguments
+from coord.copying.bucket.names import backups_among
+from coord.copying.bucket.url import is_url
 from coord.etcd.files.bolt_pages import is_like_meta
 from coord.etcd.files.bolt_reader import open_bolt, size_of
 from coord.limits import MIB
@@ -21,9 +24,6 @@ from coord.store.snapshot.contents import Contents
 from coord.store.snapshot.contents import inspect as inspect_snapshot
 from coord.store.snapshot.file import Read
 from coord.text.shell import for_shell
-from coord.tools.bucket.names import backups_among
-from coord.tools.bucket.url import is_url
-from coord.tools.errors import CommandError, bad_arguments
 
 PIPE: Final = "-"
 

@@ -14,13 +14,13 @@ from coord.cli.commands.backups.snapshot.files import PIPE, inspect, locate, ope
 from coord.cli.commands.backups.snapshot.restore import bump_of, check_archive, founders_of, restore_file
 from coord.cli.flags import Parsed
 from coord.cli.stdio import show_message
+from coord.command_base.errors import bad_arguments
 from coord.config import ServeConfig
+from coord.hosts.setup.saved import Backup
 from coord.mvcc.auth.store import ROOT
 from coord.store.offline.policy import INIT_FROM, WAIT_FOR_HOLDERS
 from coord.store.snapshot.contents import Contents
 from coord.text.printable import printable
-from coord.tools.errors import bad_arguments
-from coord.tools.setup.saved import Backup
 
 _NAMES_MAX: Final = 20
 

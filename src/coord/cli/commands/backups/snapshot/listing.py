@@ -13,9 +13,9 @@ from coord.cli.global_flags import Settings
 from coord.cli.output.printer import Report
 from coord.cli.output.rows import human_bytes
 from coord.cli.stdio import show
-from coord.tools.bucket.names import backups_among
-from coord.tools.bucket.url import EXAMPLE, is_url, parse_url
-from coord.tools.errors import bad_arguments, file_errors
+from coord.command_base.errors import bad_arguments, file_errors
+from coord.copying.bucket.names import backups_among
+from coord.copying.bucket.url import EXAMPLE, is_url, parse_url
 
 
 def _list(line: Parsed, settings: Settings) -> None:

@@ -5,13 +5,13 @@ from __future__ import annotations
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+from coord.command_base.errors import CommandError
 from coord.etcd.files.bolt_pages import is_like_meta
 from coord.store.snapshot.file import MAGIC
-from coord.tools.errors import CommandError
 
 if TYPE_CHECKING:
-    from coord.tools.bucket.storage import Storage
-    from coord.tools.bucket.url import BucketUrl
+    from coord.copying.bucket.storage import Storage
+    from coord.copying.bucket.url import BucketUrl
 
 _START_BYTES: Final = 64
 """The magic bytes of both kinds of snapshot lie within this many bytes."""

@@ -22,15 +22,17 @@ from coord.cli.flags import Flag, Parsed, int_value, list_value, text_value
 from coord.cli.global_flags import Settings
 from coord.cli.output.printer import Report
 from coord.cli.stdio import show, show_message, show_progress
+from coord.command_base.errors import bad_arguments, file_errors
 from coord.config import ServeConfig, load, read_file
 from coord.config.etcd.data_directory import MEMBER_DATA
 from coord.disk import RealDisk, creating_for_owner
 from coord.errors import NodeError
 from coord.etcd.files.from_etcd import EtcdSnapshot
 from coord.files.ownership import ROOT
+from coord.hosts.earlier_revisions import Traces
 from coord.mvcc.revisions.revision_floor import LONG_REVISION_MIN
 from coord.protocol.features import RESTORE_TIMES
-from coord.server.start.flags import flags_of
+from coord.server.start.initial_cluster import flags_of
 from coord.store.data_directory import IDENTITY_NAME
 from coord.store.member_folder import make_member_folder
 from coord.store.offline.policy import BUMPED_REVISION_MAX, WAIT_FOR_HOLDERS, Policy, restore_policy
@@ -40,8 +42,6 @@ from coord.store.snapshot.contents import Contents
 from coord.store.snapshot.file import Read
 from coord.text.moments import TIME_EXAMPLES, parse_time_ms, understood
 from coord.text.sizes import size_bytes
-from coord.tools.earlier_revisions import Traces
-from coord.tools.errors import bad_arguments, file_errors
 
 if TYPE_CHECKING:
     from coord.store.offline.replay import RestorePoint
@@ -208,7 +208,7 @@ def founders_of(config: ServeConfig, policy: Policy) -> NewCluster:
     own = next(member for member in flags.members if member.id == flags.member_id)
     others = [member for member in flags.members if member.id != own.id]
     if (host := config.host_files) is not None and host.key.exists():
-        from coord.tools.certs.cluster_ca import fingerprint_of
+        from coord.hosts.certs.cluster_ca import fingerprint_of
 
         own = evolve(own, key=fingerprint_of(host.key))
     return NewCluster(flags.token, evolve(own, client_urls=flags.client_urls), others, policy)

@@ -28,8 +28,8 @@ from coord.cli.global_flags import Settings
 from coord.cli.output.printer import Report
 from coord.cli.signals import Interrupted, interruptible
 from coord.cli.stdio import show, show_message, show_progress
-from coord.tools.bucket.url import EXAMPLE, is_url
-from coord.tools.errors import CommandError, bad_arguments, file_errors
+from coord.command_base.errors import CommandError, bad_arguments, file_errors
+from coord.copying.bucket.url import EXAMPLE, is_url
 
 _NICE: Final = 5
 """`snapshot save` lowers its CPU priority by this much. Verifying a backup keeps a CPU busy for a while, and must not

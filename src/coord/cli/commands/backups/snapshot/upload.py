@@ -14,19 +14,19 @@ from coord.cli.commands.backups.snapshot.download import fetch, is_transient, wr
 from coord.cli.commands.backups.snapshot.replacing import check_object_is_replaceable
 from coord.cli.global_flags import Settings
 from coord.cli.stdio import show_message, show_progress
+from coord.command_base.errors import CommandError
+from coord.command_base.wait import Wait
+from coord.copying.bucket.failures import UnconfirmedError
+from coord.copying.bucket.names import backups_among, name_for, surplus
+from coord.copying.bucket.url import BucketUrl
 from coord.limits import OVERLAY_BYTES_MAX
 from coord.store.snapshot.contents import Contents
-from coord.tools.bucket.failures import UnconfirmedError
-from coord.tools.bucket.names import backups_among, name_for, surplus
-from coord.tools.bucket.url import BucketUrl
-from coord.tools.errors import CommandError
-from coord.tools.wait import Wait
 
 if TYPE_CHECKING:
     from coord.client.sync.client import BlockingClient
 
 if TYPE_CHECKING:
-    from coord.tools.bucket.storage import Storage
+    from coord.copying.bucket.storage import Storage
 
 RETRY_PAUSES_S: Final = (10.0, 20.0)
 """The pauses between the tries of a save. Together they outlast the restart of a node."""

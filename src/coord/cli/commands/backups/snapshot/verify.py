@@ -15,8 +15,8 @@ from coord.cli.global_flags import Settings
 from coord.cli.output.printer import Report
 from coord.cli.output.rows import human_bytes
 from coord.cli.stdio import show
+from coord.command_base.errors import file_errors
 from coord.store.snapshot.contents import Contents
-from coord.tools.errors import file_errors
 
 
 def _verify(line: Parsed, settings: Settings) -> None:

@@ -13,10 +13,10 @@ from attrs import frozen
 from coord.client.connection.endpoints import over_tcp, parse_endpoint
 from coord.client.responses import HashKVResponse, StatusResponse
 from coord.client.sync.client import BlockingClient
+from coord.command_base.errors import describe_error
+from coord.command_base.wait import Wait
 from coord.errors import ApiError, ClientError, DeadlineExceeded, Unavailable
 from coord.protocol.entries import Member
-from coord.tools.errors import describe_error
-from coord.tools.wait import Wait
 
 LAG_S: Final = 2.0
 """A member lags if it has not applied the leader's commit index within this time."""

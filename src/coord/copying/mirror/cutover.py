@@ -1,0 +1,123 @@
+"""Ends a mirror (`--finish`): copies the last changes and the leases, and checks that both clusters are equal."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+
+from attrs import frozen
+
+from coord.command_base.errors import CommandError
+from coord.copying.mirror.changes import Change, Pair
+from coord.copying.mirror.engine import Mirror
+from coord.copying.mirror.json_client import Cluster, MirrorError, text
+from coord.errors import Kind
+from coord.protocol.locks import is_named_after
+from coord.text.quoting import quote
+
+_NAMED_MAX = 10
+_ROUNDS = 5
+
+
+@frozen
+class Finished:
+    """The result of a cutover: the numbers of keys and leases that were mirrored."""
+
+    keys: int
+    leases: int
+    revision: int
+    """The source's revision at which both clusters were equal."""
+
+
+def finish(mirror: Mirror, end: Callable[[], int]) -> Finished:
+    """Make the target equal to the source, and then call `end`.
+
+    `end` must copy the leases, delete the checkpoint, and return the number of leases. Raises `CommandError` if clients
+    are still writing to the source.
+    """
+
+    def attempt() -> Finished:
+        _make_equal(mirror)
+        revision = mirror.checkpoint.revision
+        return Finished(mirror.tally.keys, end(), revision)
+
+    return mirror.persist(attempt)
+
+
+def locks_left_alone(mirror: Mirror) -> list[str]:
+    """Return a warning about the lock keys that the mirror left different in source and target, if there are any."""
+    if not (keys := mirror.left_alone):
+        return []
+    named = ", ".join(map(quote, keys[:_NAMED_MAX])) + (", …" if len(keys) > _NAMED_MAX else "")
+    return [
+        f"Warning: {len(keys)} lock keys differ between source and target. They were left unchanged because their "
+        f"leases are alive in the target: {named}. A lock that is held in the source may be free in the target, and a "
+        "lock that was released in the source may be held in the target. Restart the programs that own these locks."
+    ]
+
+
+def _make_equal(mirror: Mirror) -> None:
+    if all(mirror.compare() for _ in range(_ROUNDS)):
+        raise CommandError(
+            "the source is still being written to: the last comparison found new changes again",
+            hint="stop the programs that write to the source, then run this command again",
+        )
+
+
+def leased(mirror: Mirror) -> Iterator[Pair]:
+    """Yield the mirrored keys that have a lease in the source, under their names in the target.
+
+    Until the cutover, these keys have no lease in the target, so that only the source decides when they are deleted.
+    S56: a lock's key takes its place in the target's queue when its lease is attached. So lock keys are yielded last,
+    oldest first.
+    """
+    if (prefix := mirror.tally.leased_prefix) is None:
+        return
+    contenders: list[tuple[int, Pair]] = []
+    # Fetch the values too, because etcd 3.7 omits the leases from a keys-only response.
+    for key, value, lease, created, _ in mirror.source.records(prefix, mirror.checkpoint.revision):
+        if not lease or mirror.skips(key):
+            continue
+        pair = mirror.mapping.target_key(key), value, lease
+        if not is_named_after(pair[0], lease):
+            yield pair
+        elif not mirror.is_owners(pair) or _has_copy(mirror.target, pair[0]):
+            contenders.append((created, pair))
+    yield from (pair for _, pair in sorted(contenders))
+
+
+def _has_copy(target: Cluster, key: bytes) -> bool:
+    """Return whether `key` exists in the target without a lease, as it may after an interrupted cutover."""
+    return any(not int(one.get("lease", 0)) for one in target.call("kv/range", {"key": text(key)}).get("kvs", ()))
+
+
+def ttl_s_of(source: Cluster, lease: int) -> int:
+    """Return the TTL with which to recreate a source lease in the target. A lease that has just ended gets 1 second."""
+    return max(int(source.call("lease/timetolive", {"ID": str(lease)}).get("grantedTTL", 0)), 1)
+
+
+def end_mirror(mirror: Mirror) -> int:
+    """Recreate the source's leases in the target, attach their keys, and delete the checkpoint.
+
+    The leases keep their ids and TTLs, so their owners can renew them in the target. Returns the number of leases.
+    """
+    leases: dict[int, list[Change]] = {}
+    contenders: list[tuple[int, list[Change]]] = []
+    for key, _, lease in leased(mirror):
+        if is_named_after(key, lease):
+            contenders.append((lease, [Change(key, None)]))
+        else:
+            leases.setdefault(lease, []).append(Change(key, None))
+    for lease, changes in (*leases.items(), *contenders):
+        try:
+            mirror.target.call("lease/grant", {"ID": str(lease), "TTL": str(ttl_s_of(mirror.source, lease))})
+        except MirrorError as error:
+            if error.kind is Kind.BAD_LEASE_ID:
+                hint = f"stop the owner of the lease {lease:x}, then revoke it in the source, which deletes its keys"
+                raise CommandError(error.text, hint=hint) from error
+            if error.kind is not Kind.LEASE_EXISTS:
+                raise
+        for group in mirror.txn_limits.fill(changes):
+            puts = [{"key": text(change.key), "lease": str(lease), "ignore_value": True} for change in group]
+            mirror.write([{"request_put": put} for put in puts], mirror.checkpoint)
+    mirror.forget()
+    return len(leases | dict(contenders))

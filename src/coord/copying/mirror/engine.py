@@ -1,0 +1,427 @@
+"""Copies keys from a source cluster to a target cluster, and then keeps applying the source's changes."""
+
+from __future__ import annotations
+
+import math
+import time
+from base64 import b64decode
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import suppress
+from typing import Any, Final, NoReturn
+
+from attrs import define, evolve, field, frozen
+
+from coord.command_base.errors import CommandError
+from coord.copying.mirror.changes import (
+    Backlog,
+    Change,
+    Pair,
+    Reassembler,
+    RevisionChanges,
+    Tally,
+    TxnLimits,
+    differences,
+)
+from coord.copying.mirror.checkpoint import Checkpoint, Lag
+from coord.copying.mirror.json_client import Cluster, Json, MirrorError, Stream, WatchIdle, text
+from coord.copying.mirror.key_filter import KeyMapping, is_skipped
+from coord.copying.mirror.retries import FAILURES_MAX, Result, Retries
+from coord.copying.mirror.verification import TargetCompacted, Verification, refusal, replace_advice
+from coord.errors import Compacted, ResourceExhausted
+from coord.protocol.locks import is_named_after
+
+TICK_S: Final = 1.0
+"""How often the source's revision is polled. If the watch delivers nothing for this long, the target is taken to be up
+to date."""
+RETRY_PAUSE_S: Final = 1.0
+"""The pause before the mirror retries after a failure."""
+
+
+class CheckpointConflict(Exception):
+    """The checkpoint in the target was changed, by another mirror or by our own write whose response was lost."""
+
+
+@frozen
+class _Clearance:
+    """What a full copy may do, according to a verification."""
+
+    target_revision: float
+    """The copy may change the keys that nobody has written in the target after this revision."""
+    revision: int = 0
+    """The source's revision that must be copied before the mirror can follow the watch. If this is 0, no copy is
+    needed, and any revision may be copied."""
+    equal: Tally | None = None
+    """The keys, if the target was exactly equal to the source's revision in the checkpoint, with no lock and no
+    lease. A comparison of the same two revisions would then find nothing."""
+
+
+@define(eq=False)
+class Mirror:
+    """A running mirror.
+
+    `on_progress` is called with "" about once a second, and with the error text after a failure.
+    """
+
+    source: Cluster
+    target: Cluster
+    mapping: KeyMapping
+    txn_limits: TxnLimits
+    resolve_batch: Callable[[int], None]
+    """Given the lease of an unfinished import batch in the target, waits for that batch or cancels it. See
+    `importer.batch.resolve_batch`."""
+    owner: str
+    on_progress: Callable[[str], None]
+    is_replacing: bool = field(default=False, kw_only=True)
+    """Whether the first full copy may overwrite and delete any key of the target, as with `--replace`."""
+    lag: Lag = field(init=False, factory=lambda: Lag(time.monotonic(), 0))
+    written: int = 0
+    """How many changes this process has written."""
+    tally: Tally = field(init=False, factory=Tally)
+    """The keys that the source had at the last full comparison of both clusters."""
+    left_alone: list[bytes] = field(factory=list)
+    """The lock keys that differed between source and target at the last full comparison, and were left unchanged."""
+    checkpoint: Checkpoint = field(init=False)
+    _checkpoint_revision: int = 0
+    """The mod revision of the checkpoint key in the target. Each write checks that it has not changed."""
+    retries: Retries = field(init=False)
+    _clearance: _Clearance | None = field(init=False, default=None)
+    """The result of the verification at the start. It holds only until the first attempt to copy or to follow."""
+    _is_copy_due: bool = field(init=False, default=False)
+
+    def __attrs_post_init__(self) -> None:
+        self.retries = Retries(self.on_progress, RETRY_PAUSE_S)
+
+    def begin(self, checkpoint: Checkpoint, revision: int) -> None:
+        """Verify the target, and then claim the checkpoint for this process, taking over from any earlier mirror.
+
+        `revision` is the mod revision of the checkpoint key in the target, or 0 if there is no checkpoint yet. A
+        refusal must come before the claim. Otherwise the next start would take the changes of others for older than the
+        checkpoint, and overwrite them.
+        """
+        self._adopt(checkpoint, revision)
+        behind_s = max(time.time() - checkpoint.synced_at_s, 0) if checkpoint.synced_at_s else 0
+        self.lag = Lag(time.monotonic() - behind_s, self.checkpoint.revision)
+        # A new mirror has found the target empty, so it may change no key that appears there.
+        self._clearance = self._verify(self._catch_up) if revision and not self.is_replacing else _Clearance(0)
+        self._is_copy_due = bool(self._clearance.revision)
+        while True:
+            try:
+                self.write((), evolve(self.checkpoint, owner=self.owner, batch=0))
+                return
+            except CheckpointConflict:
+                self._clearance = None
+                self._catch_up()
+
+    def _adopt(self, checkpoint: Checkpoint, revision: int) -> None:
+        """Start from an earlier mirror's checkpoint, which was written at the target's `revision`."""
+        self.checkpoint = checkpoint.at(0) if self.is_replacing else checkpoint
+        self._checkpoint_revision = revision
+
+    def _catch_up(self) -> None:
+        """Read the checkpoint again before the claim, because the earlier mirror may still be running."""
+        resolved = 0
+        while True:
+            checkpoint, revision = self._stored_checkpoint(self.checkpoint.owner, self.owner)
+            if checkpoint.batch == resolved or not checkpoint.batch:
+                break
+            self.resolve_batch(resolved := checkpoint.batch)
+        if self.is_replacing:
+            self._checkpoint_revision = revision
+        elif revision != self._checkpoint_revision:
+            self._adopt(checkpoint, revision)
+
+    def skips(self, key: bytes) -> bool:
+        """Return True for a key that is neither copied, nor compared or deleted in the target."""
+        return is_skipped(key)
+
+    def is_owners(self, pair: Pair) -> bool:
+        """Return True if `pair` is a lock key from the source whose lease is already alive in the target.
+
+        S51: the lease's owner may have switched to the target and released the lock there. Only the owner may create
+        that key again.
+        """
+        key, _, lease = pair
+        if not is_named_after(key, lease):
+            return False
+        return int(self.target.call("lease/timetolive", {"ID": str(lease)}).get("grantedTTL", 0)) > 0
+
+    def run(self) -> None:
+        """Mirror forever. Raises `CommandError` if another mirror takes over, or a cluster refuses a request."""
+        self.persist(self._sync, math.inf)
+
+    def persist(self, work: Callable[[], Result], failures_max: float = FAILURES_MAX) -> Result:
+        """Call `work` and return its result. After a temporary failure, reload the target's checkpoint and retry."""
+        is_checkpoint_known = True
+
+        def attempt() -> Result:
+            nonlocal is_checkpoint_known
+            while True:
+                if not is_checkpoint_known:
+                    self.resume()
+                is_checkpoint_known = False
+                with suppress(CheckpointConflict):
+                    return work()
+
+        return self.retries.run(attempt, failures_max)
+
+    def resume(self) -> None:
+        """Read the checkpoint from the target. Raises `CommandError` if another mirror has taken over."""
+        self._read_checkpoint()
+        if self.checkpoint.batch:
+            self.resolve_batch(self.checkpoint.batch)
+            self._read_checkpoint()
+            self.checkpoint = evolve(self.checkpoint, batch=0)
+
+    def _read_checkpoint(self) -> None:
+        self.checkpoint, self._checkpoint_revision = self._stored_checkpoint(self.owner)
+
+    def _stored_checkpoint(self, *owners: str) -> tuple[Checkpoint, int]:
+        found = self.target.get(self.mapping.checkpoint_key)
+        if found is None or (checkpoint := Checkpoint.from_value(found[0])).owner not in owners:
+            raise CommandError(
+                "another mirror has taken over these keys, or the key that records this mirror's progress was deleted "
+                "from the target, so this mirror has stopped"
+            )
+        return checkpoint, found[1]
+
+    def _check_checkpoint(self) -> None:
+        found = self.target.get(self.mapping.checkpoint_key)
+        if found is None or found[1] != self._checkpoint_revision:
+            raise CheckpointConflict
+
+    def _sync(self) -> NoReturn:
+        while True:
+            if self._is_copy_due or not self.checkpoint.revision:
+                if self.checkpoint.revision:
+                    self.on_progress("")
+                self.compare()
+                self.retries.served()
+            self._clearance = None
+            self._source_revision()
+            try:
+                with suppress(WatchIdle), self.source.watch(self.mapping.source, self.checkpoint.since) as stream:
+                    self._follow(stream)
+            except Compacted:
+                # The source has compacted revisions that the target lacks. Only a full comparison can find what has
+                # changed in them.
+                self.lag.observe(self._source_revision(), time.monotonic())
+                self._is_copy_due = True
+
+    def _source_revision(self) -> int:
+        """Return the source's current revision.
+
+        Raises `CommandError` if its cluster id changed or its revision fell.
+        """
+        revision = self.source.revision(self.mapping.source)
+        if self.source.id != self.checkpoint.cluster:
+            why = f"is now a different cluster, with the id {self.source.id:x}"
+        elif revision < self.checkpoint.revision:
+            why = f"went back from revision {self.checkpoint.revision} to {revision}"
+        else:
+            return revision
+        raise CommandError(f"the source {why}", hint=replace_advice(self.target, self.mapping))
+
+    # ---- full comparison
+
+    def _verify(self, read_checkpoint: Callable[[], None]) -> _Clearance:
+        """Raise `CommandError` if a full copy could destroy data that exists only in the target."""
+        while True:
+            at = self.target.revision(self.mapping.checkpoint_key)
+            read_checkpoint()
+            # The checkpoint was read later than `at`, and may be newer. It describes the target at the later of both.
+            at = max(at, self._checkpoint_revision)
+            revision = self._source_revision()
+            self.lag.observe(revision, time.monotonic())
+            verification = Verification(
+                self.source, self.target, self.mapping, self.skips, self.checkpoint, self._checkpoint_revision, at
+            )
+            with suppress(Compacted, TargetCompacted):
+                if self.checkpoint.revision:
+                    with suppress(Compacted):
+                        verification.check_equal()
+                        if verification.has_lease_effects:
+                            return _Clearance(at, revision)
+                        is_exact = not verification.has_locks and not self.checkpoint.part
+                        return _Clearance(at, equal=verification.tally if is_exact else None)
+                    if verification.equals_oldest(revision):
+                        return _Clearance(at, revision)
+                verification.check_harmless(revision)
+                return _Clearance(at, revision)
+
+    def _take_clearance(self) -> _Clearance:
+        # A checkpoint with a revision shows that the copy for `--replace` is complete, even if its answer was lost.
+        self.is_replacing &= not self.checkpoint.revision
+        clearance, self._clearance = self._clearance, None
+        return _Clearance(math.inf) if self.is_replacing else clearance or self._verify(self.resume)
+
+    def compare(self) -> int:
+        """Compare all keys, and make the target equal to the source's current state. Return the number of changes.
+
+        Raises `CommandError` instead if that could destroy data that exists only in the target.
+        """
+        while True:
+            clearance = self._take_clearance()
+            revision = clearance.revision or self._source_revision()
+            if not clearance.revision:
+                self.lag.observe(revision, time.monotonic())
+            before = self.written
+            self.left_alone.clear()
+            try:
+                self._write_all(self._differences(clearance, revision), revision)
+            except Compacted:
+                continue
+            self._is_copy_due = False
+            self.lag.reached(revision)
+            return self.written - before
+
+    def _differences(self, clearance: _Clearance, revision: int) -> Iterable[Change]:
+        """Return the changes that make the target equal to the source's `revision`, and take the tally of its keys."""
+        if clearance.equal and revision == self.checkpoint.revision and self._is_untouched(clearance.target_revision):
+            self.tally = clearance.equal
+            return ()
+        self.tally = Tally()
+        return differences(self._source_pairs(revision), self._target_pairs(clearance), self.is_owners, self.left_alone)
+
+    def _is_untouched(self, verified_at: float) -> bool:
+        """Return True if the target has had no write after `verified_at`, except for the claim of the checkpoint."""
+        claims = self._checkpoint_revision > verified_at
+        return self.target.revision(self.mapping.checkpoint_key) == verified_at + claims
+
+    def _write_all(self, changes: Iterable[Change], revision: int) -> None:
+        """Write the changes in as many transactions as needed. The last one moves the checkpoint to `revision`."""
+        last: Sequence[Change] = ()
+        for group in self.txn_limits.fill(changes):
+            if last:
+                self._write(last, self.checkpoint.at(0))
+                self.retries.served()
+                self.on_progress("")
+            last = group
+        self._write(last, self.checkpoint.at(revision))
+
+    def _source_pairs(self, revision: int) -> Iterator[Pair]:
+        for key, value, lease in self.source.pairs(self.mapping.source, revision):
+            if not self.skips(key):
+                self.tally.add(key, lease)
+                yield self.mapping.target_key(key), value, lease
+
+    def _target_pairs(self, clearance: _Clearance) -> Iterator[Pair]:
+        # Read the newest keys, to notice what others have written since the verification. The copy's own writes never
+        # show up here, because they are all behind the page that is being read.
+        for key, value, lease, _, changed in self.target.records(self.mapping.target):
+            if self.skips(key):
+                continue
+            if changed > clearance.target_revision and not is_named_after(key, lease):
+                self._check_checkpoint()  # the writer may be a mirror that has taken over, or an earlier attempt
+                raise refusal("somebody else has just written this key of the target", [key], self.target, self.mapping)
+            yield key, value, lease
+
+    # ---- following the watch
+
+    def _follow(self, stream: Stream) -> None:
+        """Apply the watch's events to the target. Return if the source client has failed over to another endpoint."""
+        reassembler = Reassembler()
+        backlog = Backlog(self.txn_limits)
+        polled_at_s = 0.0
+        may_omit_deletes = self.source.may_omit_deletes()
+        whole = self.checkpoint.since - 1
+        while stream.endpoint == self.source.endpoint:
+            message = stream.next(TICK_S)
+            if may_omit_deletes and not (message and message.get("created")):
+                # An etcd before 3.6 silently omits the deletes of a revision that it compacts before the watch delivers
+                # it. Nothing was omitted as long as the last fully copied revision can still be read, so check that.
+                # This raises `Compacted` otherwise.
+                self.source.revision(self.mapping.source, kept=whole)
+            if message is None:
+                self.lag.reached(max(self.lag.newest, self.checkpoint.revision))
+            else:
+                self._handle_message(message, reassembler, backlog)
+            if message is None or message.get("events"):
+                self.retries.served()
+            whole = max(whole, self.lag.newest if message is None else 0, self.checkpoint.since - 1)
+            if (now_s := time.monotonic()) - polled_at_s >= TICK_S:
+                polled_at_s = now_s
+                self.lag.observe(self._source_revision(), now_s)
+                self._check_checkpoint()
+                self.on_progress("")
+
+    def _handle_message(self, message: Json, reassembler: Reassembler, backlog: Backlog) -> None:
+        events = message.get("events", ())
+        for step in reassembler.feed(self._changes(events), is_fragment=message.get("fragment", False)):
+            is_begun = step.revision == self.checkpoint.revision
+            self._add(step.after(self.checkpoint.part) if is_begun else step, backlog)
+        self._drain(backlog)
+        revision = int(message["header"]["revision"])
+        if not events and not message.get("created") and revision > self.checkpoint.revision:
+            # Advance the checkpoint on a progress notification too. Otherwise, if the mirrored keys rarely change, a
+            # compaction of the source could overtake the checkpoint.
+            self.write((), self.checkpoint.at(revision))
+
+    def _add(self, step: RevisionChanges, backlog: Backlog) -> None:
+        backlog.add(step)
+
+    def _drain(self, backlog: Backlog) -> None:
+        for batch in backlog.batches():
+            self._write(batch.changes, self.checkpoint.at(batch.revision, batch.part))
+            self.lag.reached(batch.revision - bool(batch.part))
+
+    def _changes(self, events: Iterable[Any]) -> Iterator[tuple[int, Change]]:
+        for event in events:
+            pair = event["kv"]
+            if not self.skips(key := b64decode(pair["key"])):
+                value = None if event.get("type") == "DELETE" else b64decode(pair.get("value", ""))
+                yield int(pair["mod_revision"]), Change(self.mapping.target_key(key), value)
+
+    # ---- writes
+
+    def _write(self, changes: Sequence[Change], checkpoint: Checkpoint) -> None:
+        self.write([_operation(change) for change in changes], checkpoint)
+        self.written += len(changes)
+
+    def write(self, operations: Sequence[Json], checkpoint: Checkpoint) -> None:
+        """Run operations and write the checkpoint in one transaction."""
+        checkpoint = self._dated(checkpoint)
+        put = {"key": text(self.mapping.checkpoint_key), "value": text(checkpoint.to_value())}
+        self._checkpoint_revision = self._guarded([*operations, {"request_put": put}])
+        self.checkpoint = checkpoint
+
+    def _dated(self, checkpoint: Checkpoint) -> Checkpoint:
+        return evolve(checkpoint, synced_at_s=int(time.time() - self.lag.seconds(time.monotonic())))
+
+    def forget(self) -> None:
+        """Delete the checkpoint from the target, which ends the mirror."""
+        # Retry the delete directly instead of through `persist`, which rereads the checkpoint key before each retry. If
+        # the delete succeeded but its response was lost, that key no longer exists.
+        delete = {"request_delete_range": {"key": text(self.mapping.checkpoint_key)}}
+        try:
+            self.retries.run(lambda: self._guarded([delete]))
+        except CheckpointConflict:
+            # If the checkpoint is gone, an earlier attempt deleted it and only the response was lost.
+            if self.retries.run(lambda: self.target.get(self.mapping.checkpoint_key)) is not None:
+                raise
+
+    def _guarded(self, operations: Sequence[Json]) -> int:
+        """Run operations on the target, and return the new revision.
+
+        Raises `CheckpointConflict` if the checkpoint has changed since this process last read or wrote it.
+        """
+        key = text(self.mapping.checkpoint_key)
+        guard = {"target": "MOD", "result": "EQUAL", "key": key, "mod_revision": str(self._checkpoint_revision)}
+        try:
+            answer = self.target.call("kv/txn", {"compare": [guard], "success": operations})
+        except ResourceExhausted as error:
+            hint = "the nodes of the target need a larger --max-request-bytes"
+            raise MirrorError(f"the target cluster refused the changes: {error.text}", hint) from error
+        if not answer.get("succeeded"):
+            raise CheckpointConflict
+        return int(answer["header"]["revision"])
+
+
+def _operation(change: Change) -> Json:
+    key = text(change.key)
+    operation: Json = {"request_delete_range": {"key": key}}
+    if change.value is not None:
+        operation = {"request_put": {"key": key, "value": text(change.value)}}
+    if not change.spared_lease:
+        return operation
+    is_no_contender = {"target": "LEASE", "result": "NOT_EQUAL", "key": key, "lease": str(change.spared_lease)}
+    return {"request_txn": {"compare": [is_no_contender], "success": [operation]}}

@@ -1,5 +1,0 @@
-"""Collects the log events for `coord explain`, from log files or from the running nodes.
-
-Read `files.py` first, which reads files and passes their text to `lines.py` to extract the events. `nodes.py` fetches
-events from a running cluster instead, and `text.py` formats the resulting incidents.
-"""
