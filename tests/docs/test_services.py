@@ -17,8 +17,8 @@ from shutil import which
 import pytest
 
 from bench.launcher import free_port, until
-from coord.cli.commands.services.dns import dns
-from coord.cli.commands.services.render import render
+from coord.cli.commands.services.dns.command import dns
+from coord.cli.commands.services.render.command import render
 from coord.cli.flags import parse
 from coord.cli.global_flags import GLOBAL_FLAGS
 from tests.cli import runners

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from .test_explain_doubt import Story
-from .test_explain_evidence import Line, Scene, read
-from .test_explain_jumps import jumped, restart_of_n2, told
+from tests.explain.test_doubt import Story
+from tests.explain.test_evidence import Line, Scene, read
+from tests.explain.test_jumps import jumped, restart_of_n2, told
 
 
 def unmeasured(lines: list[Line], *nodes: str) -> list[Line]:

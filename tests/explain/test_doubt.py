@@ -14,8 +14,7 @@ from coord.explain.event import show_second, show_time
 from coord.node.identity.hello_check import clone_error
 from coord.reasons import ReasonCode
 from simulators.explain.damage import with_skews
-
-from .test_explain_evidence import Line, kinds, read
+from tests.explain.test_evidence import Line, kinds, read
 
 IDS = {"n1": "a", "n2": "b", "n3": "c"}
 UNHEARD = "election-timeout"

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from .test_explain_evidence import Line, Scene, kinds, read, warnings_of, without_quorum
+from tests.explain.test_evidence import Line, Scene, kinds, read, warnings_of, without_quorum
 
 
 def lines_of(scene: Scene, node: str) -> list[Line]:

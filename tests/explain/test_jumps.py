@@ -12,8 +12,7 @@ from coord.explain.event import show_time
 from coord.observe.event_spec import parse_time
 from coord.observe.log import Log, LogContext
 from coord.observe.output import MemoryOutput
-
-from .test_explain_evidence import EPOCH_S, Line, Scene, read
+from tests.explain.test_evidence import EPOCH_S, Line, Scene, read
 
 
 def restart_of_n2(size: int = 3, *, in_order: bool = True) -> tuple[list[Line], dict[str, int]]:

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from .test_explain_doubt import Story
-from .test_explain_evidence import read
+from tests.explain.test_doubt import Story
+from tests.explain.test_evidence import read
 
 MISSING = "cluster.leader.missing"
 MOVED = "the others do not reach n3"

@@ -4,7 +4,7 @@ import re
 
 import pytest
 
-from coord.cli.commands.monitoring.explain import explain
+from coord.cli.commands.monitoring.explain.command import explain
 from coord.cli.flags import parse
 from coord.cli.global_flags import GLOBAL_FLAGS
 from coord.explain.event import show_time

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from .test_explain_doubt import Story
-from .test_explain_evidence import kinds, read
+from tests.explain.test_doubt import Story
+from tests.explain.test_evidence import kinds, read
 
 
 def far(*pairs: str) -> Story:

@@ -11,8 +11,7 @@ from coord.explain.clusters import Cluster, split_clusters
 from coord.explain.coverage import Coverage, Run
 from coord.explain.event import DOWNTIME, STARTED, Event
 from coord.explain.logs import Finding, Logs
-
-from .test_explain_runs import OTHER, Line, runs_of
+from tests.explain.test_runs import OTHER, Line, runs_of
 
 
 def event(name: str, at_s: float, seq: int, node: str = "n1", cluster: str = "", **fields: Any) -> Event:

@@ -10,9 +10,8 @@ import pytest
 from coord.explain.explainer import Explainer
 from coord.explain.present import Present
 from coord.reasons import ReasonCode
-
-from .test_explain_doubt import Story
-from .test_explain_evidence import read
+from tests.explain.test_doubt import Story
+from tests.explain.test_evidence import read
 
 
 def restart(story, at_s, node, alive_s, **fields):

@@ -4,10 +4,9 @@ import pytest
 
 from coord.explain.event import HOST_ENDED, show_time
 from coord.reasons import ReasonCode
-
-from .test_explain_blackouts import alone, restart, told
-from .test_explain_doubt import UNHEARD, Story
-from .test_explain_evidence import read
+from tests.explain.rules.test_blackouts import alone, restart, told
+from tests.explain.test_doubt import UNHEARD, Story
+from tests.explain.test_evidence import read
 
 HOLDER = {"lease": "ff", "client": "app", "user": "ann", "peer": "10.0.0.1:5", "locks": ["job"], "ttl_s": 4}
 REFUSAL = {

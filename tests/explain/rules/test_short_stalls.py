@@ -3,9 +3,8 @@
 import pytest
 
 from coord.reasons import ReasonCode
-
-from .test_explain_blackouts import told
-from .test_explain_doubt import Story
+from tests.explain.rules.test_blackouts import told
+from tests.explain.test_doubt import Story
 
 
 @pytest.mark.parametrize(("stalls", "is_blamed"), [("none", True), ("lasting", False), ("over", True)])

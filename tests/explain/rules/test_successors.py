@@ -6,9 +6,8 @@ from coord.cli.commands.monitoring.endpoint import _beside
 from coord.cli.commands.monitoring.mixed_clusters import why_mixed
 from coord.client.responses import Health
 from coord.protocol.cluster_ids import restored_id
-
-from .test_explain_doubt import Story
-from .test_explain_evidence import kinds, read
+from tests.explain.test_doubt import Story
+from tests.explain.test_evidence import kinds, read
 
 
 def stopped_story() -> Story:
