@@ -981,7 +981,84 @@ def test_a_brief_refusal_may_come_from_a_member_that_has_yet_to_learn_of_a_chang
     assert ("peer_refused" in story.kinds) == is_incident
 
 
-def test_the_leader_knows_at_once_that_a_member_has_already_joined():
-    story = Story()
-    story.say(100, "n1", "peer.hello.refused", "n2", code="already-joined", reason="no", role="leader")
-    assert story.kinds == ["peer_refused"]
+def start_empty(story: Story, at_s: float, node: str) -> None:
+    story.seq[node], story.runs[node] = 0, f"r{len(story.lines)}"
+    early = {"cluster": "0", "role": "", "term": 0}
+    story.say(at_s, node, "node.process.started", **early)
+    story.say(at_s, node, "node.identity.loaded", member="0", incarnation=f"new{at_s}", boot=1, **early)
+
+
+def refuse_as_joined(story: Story, at_s: float, node: str) -> None:
+    story.say(at_s, "n1", "peer.hello.refused", name=node, member="0", code="already-joined", reason="no")
+
+
+def with_voters() -> Story:
+    story = Story(3)
+    story.say(1, "n1", "raft.election.started", voters=list(IDS.values()))
+    return story
+
+
+@pytest.mark.parametrize(
+    ("after_s", "refused", "is_lost"), [(0.5, "n2", True), (0.5, "n3", False), (2, "n2", False), (-1, "n2", False)]
+)
+def test_a_new_directory_that_is_refused_as_already_joined_is_a_lost_disk(after_s, refused, is_lost):
+    story = with_voters()
+    start_empty(story, 100, "n2")
+    refuse_as_joined(story, 100 + after_s, refused)
+    story.say(105, "n1", "wal.segment.rolled")
+    assert ("disk_lost" in story.kinds) == is_lost
+    assert "peer_refused" not in story.kinds
+
+
+def test_a_new_member_at_the_address_of_a_former_one_has_lost_no_disk():
+    story = with_voters()
+    start_empty(story, 100, "n4")
+    refuse_as_joined(story, 100.1, "n4")
+    story.say(105, "n1", "wal.segment.rolled")
+    assert "disk_lost" not in story.kinds
+
+
+def test_a_disk_that_is_lost_twice_dates_from_the_first_time_and_hides_no_later_exit():
+    story = with_voters()
+    for at_s in (100, 104):
+        story.say(at_s - 1, "n1", "peer.process.gone", "n2")
+        start_empty(story, at_s, "n2")
+        refuse_as_joined(story, at_s + 0.1, "n2")
+        story.say(at_s + 0.2, "n2", "node.state.changed", cluster="0", role="")
+        story.link(at_s + 0.5, "n1", "n2")
+    story.say(110, "n1", "wal.segment.rolled")
+    told = [(one.kind, round(one.began_s - 1000)) for one in read(story.lines)[0]]
+    assert told == [("disk_lost", 99), ("unknown", 103)]
+
+
+def test_several_processes_between_two_of_a_cluster_belong_to_that_cluster():
+    story = with_voters()
+    story.say(50, "n3", "wal.segment.rolled", cluster="c2")
+    for at_s in (100, 101):
+        start_empty(story, at_s, "n2")
+    refuse_as_joined(story, 101.1, "n2")
+    story.start(102, "n2", boot=2)
+    story.say(105, "n1", "wal.segment.rolled")
+    story.lines.sort(key=lambda line: line["node"])
+    assert "disk_lost" in story.kinds
+
+
+@pytest.mark.parametrize(("refuser", "copy", "is_told"), [("n2", "n3", True), ("n3", "n2", False)])
+def test_only_a_members_own_copy_casts_doubt_on_its_rollback(refuser, copy, is_told):
+    story = Story(3)
+    story.say(99, refuser, "peer.hello.refused", copy, code="copied", reason="no")
+    story.say(100, "n1", "peer.hello.refused", "n2", code="lost-entries", reason="no")
+    story.go_on(105)
+    assert ("disk_rollback" in story.kinds) == is_told
+
+
+def test_an_outage_whose_end_is_missing_is_not_joined_with_a_later_one():
+    story = Story(3)
+    story.say(10, "n1", "raft.quorum.lost", heard=["a", "c"])
+    story.seq["n1"] += 5
+    for node, other in (("n2", "n3"), ("n3", "n2")):
+        story.say(16, node, "peer.link.lost", other, direction="in", end="silent", silent_ms=3000)
+        story.say(17, node, "peer.link.accepted", other, boot=1)
+    story.go_on(30)
+    last = read(story.lines)[0][-1]
+    assert (last.began_s - 1000, last.summary.partition(".")[0]) == (13, "n2 and n3 could not reach each other")

@@ -9,7 +9,7 @@ from typing import Final
 
 from coord.observe.explain.event import ERRORS, LINK_UP, ROLLBACK_CODES, STARTED, Event
 from coord.observe.explain.logs import AT, Finding, Logs, RiskyAdvice, runs
-from coord.observe.explain.rules.times import LOADED_S, SETTLING_S
+from coord.observe.explain.rules.times import JUST_BEFORE_S, LOADED_S, SETTLING_S
 from coord.reasons import ReasonCode
 
 _STORED: Final = ("snapshot.file.finished", "wal.segment.released")
@@ -81,10 +81,8 @@ def _is_copy(logs: Logs, name: str, at_s: float) -> bool:
         since_s=at_s - SETTLING_S,
         until_s=at_s + SETTLING_S,
     )
-    return any(
-        name in (one.node, logs.other(one)) and (one.name == "peer.member.copied" or one.text("code") == "copied")
-        for one in near
-    )
+    copies = (one for one in near if one.name == "peer.member.copied" or one.text("code") == "copied")
+    return any(name == (logs.other(one) if is_by_refuser(one) else one.node) for one in copies)
 
 
 def lost_disks(logs: Logs) -> Iterator[Finding]:
@@ -93,15 +91,19 @@ def lost_disks(logs: Logs) -> Iterator[Finding]:
     A member that had been removed before is not reported, because it was replaced on purpose.
     """
     about: dict[str, list[Event]] = defaultdict(list)
-    for what, start in _own_proofs(logs):
-        if what == "empty" and logs.knows_voters(start.at_s) and not logs.is_removed(start.node, start.at_s, slack_s=0):
+    emptied = {start for what, start in _own_proofs(logs) if what == "empty" and start.text("member") != "0"}
+    for start in (one for one in logs.named(STARTED) if one.number("boot") == 1):
+        if logs.knows_voters(start.at_s - JUST_BEFORE_S) and not logs.is_removed(start.node, start.at_s, slack_s=0):
             # A process on an empty directory may be meant for a different cluster, so look for evidence that it belongs
-            # to this one.
-            until_s = min(logs.coverage.ran_until(start.node, start.at_s), start.at_s + _JOIN_S)
-            later = logs.named("cluster.member.added", *ERRORS, since_s=start.at_s, until_s=until_s)
-            own = [one for one in later if one.node == start.node]
+            # to this one. A member that refuses a voter as `already-joined` also knows that voter's former directory.
+            ran_s = max(logs.coverage.ran_until(start.node, start.at_s) - start.at_s, LOADED_S)
+            names = ("cluster.member.added", "peer.hello.refused", *ERRORS)
+            later = logs.named(*names, since_s=start.at_s, until_s=start.at_s + min(ran_s, _JOIN_S))
+            own = [one for one in later if one.node == start.node and one.name != "peer.hello.refused"]
             is_ours = any(one.cluster or one.reason_code == ReasonCode.OTHER_DIRECTORY for one in own)
-            about[start.node] += [start] if is_ours and start.text("member") != "0" else []
+            refused = {one.text("name") for one in later if one.text("code") == "already-joined"}
+            if (is_ours and start in emptied) or start.node in refused & logs.voters(start.at_s):
+                about[start.node].append(start)
     for event in logs.named("cluster.member.emptied"):
         about[logs.other(event)].append(event)
     for name, events in about.items():

@@ -131,7 +131,9 @@ def broken_links(logs: Logs) -> Iterator[Finding]:
             yield from _judge(logs, group)
             group = []
         group.append(outage)
-        until_s = max(until_s, outage.ended_s if outage.ended_s < inf else outage.events[-1].at_s + SETTLING_S)
+        # An outage whose end is missing from the log may have been over before the next fault began.
+        last_s = outage.events[-1].at_s + (0 if _has_lost_its_end(logs, outage) else SETTLING_S)
+        until_s = max(until_s, outage.ended_s if outage.ended_s < inf else last_s)
     if group:
         yield from _judge(logs, group)
 

@@ -58,12 +58,13 @@ def ended_processes(logs: Logs) -> Iterator[Finding]:
     downs = [one for one in (_ended(logs, down) for down in ends) if not _was_removed(logs, one)]
     for loss in (*rollbacks(logs), *lost_disks(logs)):
         # A member finds its disk rolled back or lost when it restarts. Merge the finding for that restart into the
-        # finding for the disk, so that they are reported as one incident.
+        # finding for the disk, so that they are reported as one incident. A later restart is a fault of its own.
+        first = next((one for one in loss.events if one.name == STARTED), None)
         for down in reversed(downs):
-            is_same = not {one for one in down.events if one.name == STARTED}.isdisjoint(loss.events)
+            is_same = first in down.events
             is_near = down.node == loss.node and down.began_s <= loss.began_s <= down.ended_s + SETTLING_S
             if is_same or (is_near and down.kind != "member_died"):
-                loss.began_s = down.began_s
+                loss.began_s = min(loss.began_s, down.began_s)
                 loss.events = down.events + loss.events
                 # After a lost disk the old member may never return, so its downtime has no end. Keep the end of the
                 # disk loss then, which is when a replacement with the same name joined.

@@ -13,7 +13,9 @@ from coord.observe.explain.rules.directories import is_by_refuser, may_be_old_bo
 from coord.observe.explain.rules.times import LOADED_S, RETRIES_S, ROUNDING_S, SETTLING_S
 from coord.reasons import ReasonCode
 
-_PASSING: Final = ("not-ready", "returning", "unknown-member", "removed", "not-added", "other-name", "unknown-key")
+_PASSING: Final = (
+    "not-ready", "returning", "unknown-member", "removed", "not-added", "other-name", "unknown-key", "already-joined",
+)  # fmt: skip
 _EARLIER: Final = "earlier-start"
 _COPIED: Final = ("copied", _EARLIER)
 _PASSING_S: Final = 10.0
@@ -193,9 +195,7 @@ def _may_pass(logs: Logs, name: str, run: list[Event]) -> bool:
     # A first start can seem to come after the removal, because the clock of a new member may not be aligned either.
     starts = [one for one in starts if one.number("boot") != 1 or first.node != name]
     is_started_again = any(one.node == name and logs.is_removed(name, one.at_s, slack_s=0) for one in starts)
-    # Only the leader knows for certain that a member which has joined at an address has not been replaced since.
-    is_passing = code in _PASSING or (code == "already-joined" and all(one.text("role") != "leader" for one in run))
-    if not is_passing or _tls_reason(first) or is_long_gone or (code == "removed" and is_started_again):
+    if code not in _PASSING or _tls_reason(first) or is_long_gone or (code == "removed" and is_started_again):
         return False
     # Work out how long the refusals are known to have lasted. Their end is logged only after `_PASSING_S` without a
     # repeat, and a crash can lose that line, so the last `_PASSING_S` of a process's log prove nothing.
