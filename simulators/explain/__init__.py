@@ -34,9 +34,10 @@ An incident is invented if no fact has its kind, its members and its time, withi
 such a fact. An incident is also invented if it names the wrong direction of a link, or reports a fault as ongoing after
 it has ended. So is one that overstates a stall, a pause of writes or the outage behind a lost lock by more than a
 second. So is a boot that did not happen, a wrong length of a power cut, a wrong count of deleted keys, a fast disk that
-is called slow, or a mix-up of a cluster and its successor. A fault of a link is named only by an interval. A
-`partition` may stand for any fault of the links that it names. `unknown`, `warning` and `error` claim no cause, and
-name no fault. Advice, other durations, and changes of members and leaders are not judged.
+is called slow, or a mix-up of a cluster and its successor. A fault of a link is named only by an interval, and no
+fault by an incident about another one close by. A `partition` may stand for any fault of the links that it names.
+`unknown`, `warning` and `error` claim no cause, and name no fault. Advice, other durations, and changes of members and
+leaders are not judged.
 
 For locks, services and keys, the judge reads `Incident.facts`, and of the sentences only the counts, revisions and
 times. A `lock_lost` or `service_lost` is invented if one of its losses has the wrong name, lease, revision, operation,

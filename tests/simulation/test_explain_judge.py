@@ -21,7 +21,7 @@ from simulators.explain.claims import facts_named, untruths
 from simulators.explain.counts import contradictions
 from simulators.explain.damage import DAMAGES, NEW_FACTS, without_new_facts
 from simulators.explain.effects import faults_with_effect
-from simulators.explain.ground_truth import Truth
+from simulators.explain.ground_truth import Fact, Truth
 from simulators.explain.judge import judge
 from simulators.explain.losses import cause_of, must_be_told, tells
 from simulators.explain.record import SUFFIX, Action, Run
@@ -106,6 +106,23 @@ def test_a_power_cut_ends_with_the_first_leader_even_if_that_commits_nothing(bou
 def test_a_cut_between_the_intervals_of_an_incident_is_not_named() -> None:
     incident = Incident("partition", None, 20, 45, "n2 and n3.", "", (), intervals=((20, 25), (40, 45)))
     assert [fact.began_s for fact in facts_named(incident, Truth(ACTIONS))] == [20]
+
+
+@pytest.mark.parametrize(
+    ("kind", "node", "at_s", "summary", "named"),
+    [
+        ("peer_refused", "n2", 11, "n1 refused n2 (lost-entries).", [("rolled back", 10.5)]),
+        ("peer_refused", "n1", 11, "n2 refused n1 (lost-entries).", []),
+        ("peer_refused", "n2", 11, "n1 refused n2 (already-joined).", []),
+        ("member_died", "n1", 10.6, "", [("died", 10.6)]),
+    ],
+)
+def test_an_incident_does_not_name_a_fault_that_only_happened_close_by(kind, node, at_s, summary, named) -> None:
+    truth = Truth([did(0, "commit"), did(60, "end")])
+    truth.facts += [Fact("died", ("n1",), 10, 10.1), Fact("died", ("n1",), 10.6, 12)]
+    truth.facts += [Fact("rolled back", ("n2",), 10.5, 12)]
+    incident = Incident(kind, node, at_s, 12, summary, "", ())
+    assert [(fact.kind, fact.began_s) for fact in facts_named(incident, truth)] == named
 
 
 def test_only_faults_with_an_effect_must_be_named() -> None:

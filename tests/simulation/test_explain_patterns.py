@@ -57,6 +57,11 @@ def refusal(code: str, story: Story) -> None:
     story.go_on(12)
 
 
+def keeps_refusing(story: Story) -> None:
+    refusal("already-joined", story)
+    story.go_on(40)
+
+
 def slow_disks(story: Story) -> None:
     for at_s in range(10, 30, 2):
         for name in story.names:
@@ -102,6 +107,7 @@ MATCHES = [
     (Claim.ONGOING, partition, "partition", ["It is still ongoing"]),
     (Claim.ONGOING, partial(refusal, "other-incarnation"), "peer_refused", ["It is still ongoing"]),
     (Claim.NO_END, partial(refusal, "copied"), "peer_refused", ["The logs do not show that it has ended"]),
+    (Claim.ALREADY_JOINED, keeps_refusing, "peer_refused", ["already-joined"]),
     (Claim.NOT_BACK, majority_stops, "member_restarted", ["It has not come back"]),
     (Claim.NO_WRITES, majority_stops, "quorum_lost", ["No write succeeds"]),
     (Claim.PAUSE, majority_returns, "quorum_lost", ["6.0"]),
