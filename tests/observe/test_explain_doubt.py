@@ -1031,6 +1031,16 @@ def test_a_disk_that_is_lost_twice_dates_from_the_first_time_and_hides_no_later_
     assert told == [("disk_lost", 99), ("unknown", 103)]
 
 
+def test_a_restart_during_a_lost_disk_does_not_move_its_beginning():
+    story = with_voters()
+    story.say(95, "n1", "cluster.member.emptied", "n2")
+    story.say(99, "n1", "peer.process.gone", "n2")
+    start_empty(story, 100, "n2")
+    refuse_as_joined(story, 100.1, "n2")
+    story.say(105, "n1", "wal.segment.rolled")
+    assert [(one.kind, one.began_s - 1000) for one in read(story.lines)[0]] == [("disk_lost", 95)]
+
+
 def test_several_processes_between_two_of_a_cluster_belong_to_that_cluster():
     story = with_voters()
     story.say(50, "n3", "wal.segment.rolled", cluster="c2")
