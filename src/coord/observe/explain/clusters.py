@@ -60,8 +60,8 @@ def split_clusters(runs: list[Run], events: list[Event]) -> dict[str, Cluster]:
         found = used[run.node, directories.get(run, "")]
         ids[run] = run.cluster or (min(found) if len(found) == 1 else "" if run in founders else only)
     # Processes that one log has between two processes of a cluster ran in the place of that cluster's member.
-    nexts = [*accumulate(reversed(runs), lambda later, run: run if ids[run] else later)][::-1]
-    for before, run, after in zip(runs, runs[1:], nexts[2:], strict=False):
+    known: list[Run] = list(accumulate(reversed(runs), lambda later, run: run if ids[run] else later))
+    for before, run, after in zip(runs, runs[1:], known[::-1][2:], strict=False):
         if not ids[run] and before.node == after.node and ids[before] == ids[after]:
             ids[run] = ids[before] if run.stretches[0].first_place == before.stretches[-1].last_place + 1 else ""
     clusters: dict[str, Cluster] = defaultdict(Cluster)
