@@ -8,7 +8,6 @@ from __future__ import annotations
 from bisect import bisect_right
 from collections import defaultdict
 from collections.abc import Iterator
-from itertools import accumulate
 from math import inf
 from typing import Final
 
@@ -60,8 +59,10 @@ def split_clusters(runs: list[Run], events: list[Event]) -> dict[str, Cluster]:
         found = used[run.node, directories.get(run, "")]
         ids[run] = run.cluster or (min(found) if len(found) == 1 else "" if run in founders else only)
     # Processes that one log has between two processes of a cluster ran in the place of that cluster's member.
-    known: list[Run] = list(accumulate(reversed(runs), lambda later, run: run if ids[run] else later))
-    for before, run, after in zip(runs, runs[1:], known[::-1][2:], strict=False):
+    known = runs[:]
+    for place in reversed(range(len(runs) - 1)):
+        known[place] = runs[place] if ids[runs[place]] else known[place + 1]
+    for before, run, after in zip(runs, runs[1:], known[2:], strict=False):
         if not ids[run] and before.node == after.node and ids[before] == ids[after]:
             ids[run] = ids[before] if run.stretches[0].first_place == before.stretches[-1].last_place + 1 else ""
     clusters: dict[str, Cluster] = defaultdict(Cluster)
