@@ -1041,6 +1041,19 @@ def test_a_restart_during_a_lost_disk_does_not_move_its_beginning():
     assert [(one.kind, one.began_s - 1000) for one in read(story.lines)[0]] == [("disk_lost", 95)]
 
 
+def test_a_later_start_does_not_show_that_a_rollback_has_lasted_through_a_gap():
+    story = Story()
+    story.start(10, "n2", boot=1)
+    del story.lines[-2:]
+    story.say(10.1, "n2", "node.past.lost", reason="no")
+    story.start(24, "n2", boot=3)
+    story.say(24, "n2", "node.downtime.measured", boot=3, ms=9_000, uptime_ms=1_000)
+    story.go_on(40)
+    story.lose_log("n1")
+    (rollback,) = (one for one in read(story.lines)[0] if one.kind == "disk_rollback")
+    assert "do not show whether this is over" in rollback.summary
+
+
 def test_several_processes_between_two_of_a_cluster_belong_to_that_cluster():
     story = with_voters()
     story.say(50, "n3", "wal.segment.rolled", cluster="c2")

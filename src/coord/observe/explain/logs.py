@@ -367,7 +367,8 @@ class Logs:
         That requires a node that observed the fault, and whose log is complete from its last event about it up to
         `until_s` (by default, up to the end of that log).
         """
-        latest = {event.node: event.at_s for event in sorted(finding.events, key=AT) if event.seq}
+        # The lines of a restart that was merged into the finding come first. They may be newer, but show no fault.
+        latest = {event.node: event.at_s for event in finding.events if event.seq}
         return not latest or any(
             self.known_until_s(node, at_s) >= min(until_s, self.coverage.last_s(node))
             for node, at_s in latest.items()
