@@ -285,7 +285,7 @@ MUTANTS: Final = (
         "register no more once the session is lost",
         "S28",
         (
-            "coord.client.recipes.views.registration.aio",
+            "coord.client.recipes.registration.registration",
             "        await self._keep_under(self._session)\n",
             "        await self._keep_under(self._session)\n        self._scope.cancel()\n",
         ),

@@ -81,14 +81,14 @@ MUTANTS: Final = (
     _mutant(
         "keep the keys of a view that were deleted in a gap",
         "S30",
-        "coord.client.recipes.views.prefix.state",
+        "coord.client.recipes.view",
         "sorted(self._values.keys() - cache.kvs.keys())",
         "()",
     ),
     _mutant(
         "end a refresh before the view has the cluster's revision",
         "S30",
-        "coord.client.recipes.views.cache.catch_up",
+        "coord.client.recipes.cache.catch_up",
         "return self._state.revision >= revision",
         "return True",
     ),

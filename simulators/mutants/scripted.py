@@ -62,7 +62,7 @@ MUTANTS: Final = (
         "keep a view that is newer than its cluster",
         "S57",
         "tests/simulation/test_cluster_rollback.py::test_a_scenario",
-        ("coord.client.recipes.views.cache.state", " or rollbacks != self._rollbacks", ""),
+        ("coord.client.recipes.cache.contents", " or rollbacks != self._rollbacks", ""),
     ),
     _mutant(
         "count a loss that is held back on asyncio",

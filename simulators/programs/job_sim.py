@@ -82,7 +82,7 @@ def run(
     with (
         patch("coord.client.recipes.session.aio.time", clock),
         patch("coord.client.recipes.workers.queue.state.time", clock),
-        patch("coord.client.recipes.workers.once.steps.PERIODS_KEPT", PERIODS_KEPT),
+        patch("coord.client.recipes.jobs.caller.PERIODS_KEPT", PERIODS_KEPT),
     ):
         trace = run_traced(seed, lambda trace: _play(report, trace, drawn), DURATION_S_MAX, show)
     report.digest = trace.digest

@@ -27,8 +27,8 @@ import trio
 from attrs import define, field
 
 import coord
-from coord.client.recipes.workers.once import late_success
-from coord.client.recipes.workers.once.steps import Caller as JobCaller
+from coord.client.recipes.jobs import late_success
+from coord.client.recipes.jobs.caller import Caller as JobCaller
 from coord.client.steps import Steps
 from coord.client.work_keys import records
 from coord.errors import CoordError
@@ -114,8 +114,8 @@ def run(seed: int, show: Callable[[str], None] | None = None, plan: Plan | None 
     observer = _Observer(report)
     with (
         patch("coord.client.recipes.session.aio.time", clock),
-        patch("coord.client.recipes.workers.supervisor.routines.time", clock),
-        patch("coord.client.recipes.workers.supervisor.routines.record_late", observer.record_late),
+        patch("coord.client.recipes.supervisor.routines.time", clock),
+        patch("coord.client.recipes.supervisor.routines.record_late", observer.record_late),
         patch("coord.client.log.LOG.disabled", True),
     ):
         trace = run_traced(seed, partial(_play, observer), DURATION_S_MAX, show)

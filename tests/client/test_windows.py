@@ -12,8 +12,8 @@ from datetime import datetime, timedelta, tzinfo
 import pytest
 
 import coord
-from coord.client.recipes.workers.once.periods import schedule_of
-from coord.client.recipes.workers.once.zones import Zone
+from coord.client.recipes.jobs.periods import schedule_of
+from coord.client.recipes.jobs.zones import Zone
 from coord.loops.on_threads import files
 from coord.system.windows import ONLY_THE_CLIENT
 from coord.testing.local_node import local_node

@@ -8,8 +8,10 @@ from types import SimpleNamespace
 import pytest
 import trio
 
-from coord.client.recipes.workers.once import forgotten, period_marks, steps
-from coord.client.recipes.workers.once.clock_skew import skew_of
+from coord.client.recipes.jobs import caller as steps
+from coord.client.recipes.jobs import marks as forgotten
+from coord.client.recipes.jobs import period_marks
+from coord.client.recipes.jobs.clock_skew import skew_of
 from coord.client.work_keys import records
 from coord.errors import LockTimeout, RunFailed
 from simulators.nodes.scenarios import play

@@ -13,7 +13,7 @@ import trio
 from attrs import evolve
 
 from coord.client.driver import Driver
-from coord.client.recipes.workers.once import steps
+from coord.client.recipes.jobs import caller as steps
 from coord.errors import InvalidArgument, LockLost, OutcomeUnknown, RunFailed
 from coord.protocol.markers import MARKER
 from coord.protocol.ops import Op

@@ -9,10 +9,10 @@ import trio
 from attrs import evolve
 
 from coord.client.admin.locks import LocksResponse
-from coord.client.recipes.workers.once.clock_skew import Skew
-from coord.client.recipes.workers.once.periods import schedule_of
-from coord.client.recipes.workers.once.restores import Correction, unknown_until
-from coord.client.recipes.workers.once.zones import zone_of
+from coord.client.recipes.jobs.clock_skew import Skew
+from coord.client.recipes.jobs.clocks import Correction, unknown_until
+from coord.client.recipes.jobs.periods import schedule_of
+from coord.client.recipes.jobs.zones import zone_of
 from coord.errors import RunFailed
 from coord.mvcc.revisions.revision_floor import SHORT
 from coord.store.offline.policy import ETCD_RUNBOOK

@@ -19,8 +19,8 @@ from coord.client.connection import endpoints, profile
 from coord.client.connection.endpoints import Rotation, parse_endpoints
 from coord.client.connection.reconnect import dial_websocket
 from coord.client.driver import Driver
+from coord.client.recipes.cache.informer import BlockingInformer
 from coord.client.recipes.locks.lease.sync import BlockingLeaseHolder
-from coord.client.recipes.views.cache.sync import BlockingInformer
 from coord.client.sync.driver import BlockingDriver, is_importing
 from coord.client.sync.portal import Portal
 from coord.client.sync.watch import BlockingWatch

@@ -17,7 +17,7 @@ from weakref import WeakKeyDictionary
 from coord.client.connection.endpoints import Rotation, parse_endpoints
 from coord.client.core.counters import Counters
 from coord.client.core.credentials import Credentials
-from coord.client.recipes.views.cache.sync import BlockingInformer
+from coord.client.recipes.cache.informer import BlockingInformer
 from coord.client.recipes.workers.queue.state import QueueState, state_of
 from coord.client.sync import threads
 from coord.client.sync.driver import BlockingDriver

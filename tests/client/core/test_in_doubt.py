@@ -9,7 +9,7 @@ import trio
 from coord import errors
 from coord.client.core.in_doubt import refused_in_doubt
 from coord.client.core.retry import is_outage
-from coord.client.recipes.workers.supervisor.slots import Refusals
+from coord.client.recipes.supervisor.slots import Refusals
 from coord.errors import ApiError, InvalidArgument, OutcomeUnknown
 from coord.protocol.ops import Op
 from tests.client.fake_node import FakeNode

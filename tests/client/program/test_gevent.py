@@ -50,7 +50,7 @@ def app(environ, respond):
 """
 
 SUPERVISOR = """
-import coord, coord.client.recipes.workers.supervisor.sync
+import coord, coord.client.recipes.supervisor.blocking
 from gevent import monkey
 
 client = coord.connect_sync(profile="shop.toml", timeout=60)

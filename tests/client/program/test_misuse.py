@@ -11,9 +11,9 @@ import pytest
 import trio
 
 import coord
-from coord.client.recipes.views.cache.state import CacheState
+from coord.client.recipes.cache.contents import CacheState
 from coord.errors import SessionLost
-from tests.client.recipes.views.discovery.test_instances import pair as a_pair
+from tests.client.recipes.discovery.test_instances import pair as a_pair
 from tests.client.trio_fakes import a_client, a_network, run
 
 ENDPOINT = "127.0.0.1:1"

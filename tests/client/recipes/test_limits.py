@@ -463,7 +463,7 @@ def test_the_blocking_client_waits_through_a_limit_too(monkeypatch):
         monkeypatch.setattr(node, name, call)
 
     monkeypatch.setattr("coord.client.recipes.runner.aio.PAUSE_S", 0)
-    monkeypatch.setattr("coord.client.recipes.views.cache.aio.PAUSE_S", 0)
+    monkeypatch.setattr("coord.client.recipes.cache.range_cache.PAUSE_S", 0)
     with served() as (node, listener), a_client(listener, timeout=60) as client:
         refusing_once("guarded", writes := {Op.LEASE_GRANT})
         refusing_once("ask", reads := {Method.RANGE})

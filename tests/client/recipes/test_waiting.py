@@ -8,7 +8,7 @@ import trio
 
 import coord
 from coord import ConnectionFailed, LockTaken, LockTimeout, LockUnreachable
-from coord.client.recipes.views.cache.aio import RangeCache
+from coord.client.recipes.cache.range_cache import RangeCache
 from coord.client.recipes.waiting import no_endpoint_reached
 from simulators.nodes.scenarios import play
 from tests.client.recipes.blocking_rig import a_client, served, wait_until

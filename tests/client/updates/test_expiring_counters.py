@@ -10,7 +10,7 @@ import trio
 
 from coord import DELETE
 from coord.client.fence import KeyFence
-from coord.client.recipes.workers.once.completion import Completion
+from coord.client.recipes.jobs.run import Completion
 from coord.errors import DeadlineExceeded, FenceLost, OutcomeUnknown
 from tests.client.updates.rig import before_write, gather, is_tidy, requests_of, scenario
 

@@ -25,7 +25,7 @@ from coord.protocol.entries import Member
 from coord.types import Event, KeyValue, LeaseId
 
 if TYPE_CHECKING:
-    from coord.client.recipes.views.discovery.instances import Instance
+    from coord.client.recipes.registration.instances import Instance
 
 _ESCAPED: Final = {
     "<": "\\u003c",

@@ -10,7 +10,7 @@ from coord.text.printable import printable
 from coord.types import LeaseId
 
 if TYPE_CHECKING:
-    from coord.client.recipes.views.discovery.instances import Instance
+    from coord.client.recipes.registration.instances import Instance
 
 
 class WatchEvents(NamedTuple):

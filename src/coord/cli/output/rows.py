@@ -11,7 +11,7 @@ from coord.cli.output.printer import EndpointHash, EndpointStatus
 from coord.client import responses as r
 
 if TYPE_CHECKING:
-    from coord.client.recipes.views.discovery.instances import Instance
+    from coord.client.recipes.registration.instances import Instance
 
 MEMBER_HEADER: Final = ("ID", "Status", "Name", "Peer Addrs", "Client Addrs", "Is Learner")
 HEALTH_HEADER: Final = ("endpoint", "health", "took", "error")

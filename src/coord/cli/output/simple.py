@@ -27,7 +27,7 @@ from coord.text.shell import for_shell
 from coord.types import KeyValue, LeaseId, PermissionType, prefix_end
 
 if TYPE_CHECKING:
-    from coord.client.recipes.views.discovery.instances import Instance
+    from coord.client.recipes.registration.instances import Instance
 
 _CONTROLS: Final = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069\udc80-\udcff]+")
 """Matches control characters other than tab and line feed, those that reorder text, and bytes that are not UTF-8.

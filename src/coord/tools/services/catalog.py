@@ -16,9 +16,9 @@ from dns.rcode import Rcode
 
 from coord.client.client import Client
 from coord.client.core.retry import is_at_limit, is_outage
-from coord.client.recipes.views.cache.state import RELIST_PAUSE_S, CacheState
-from coord.client.recipes.views.discovery.instances import decode_instance
-from coord.client.recipes.views.discovery.state import ServiceView
+from coord.client.recipes.cache.contents import RELIST_PAUSE_S, CacheState
+from coord.client.recipes.discovery import ServiceView
+from coord.client.recipes.registration.instances import decode_instance
 from coord.errors import CoordError, PermissionDenied
 from coord.tools.services.dns_records import Records, ServiceRecords
 from coord.tools.services.hosts import LOOKUPS_MAX, Hosts

@@ -19,8 +19,8 @@ from jinja2.runtime import Context
 from jinja2.sandbox import SandboxedEnvironment
 from jinja2.visitor import NodeTransformer
 
-from coord.client.recipes.views.cache.state import CacheState
-from coord.client.recipes.views.discovery.state import ServiceView
+from coord.client.recipes.cache.contents import CacheState
+from coord.client.recipes.discovery import ServiceView
 from coord.errors import CoordError
 from coord.limits import MIB
 from coord.tools.errors import CommandError, file_errors

@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import pytest
 
 from coord.cli.commands.services import discover
-from coord.client.recipes.views.discovery.instances import Instance
+from coord.client.recipes.registration.instances import Instance
 
 
 class Exhausted(Exception):

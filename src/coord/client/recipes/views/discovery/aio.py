@@ -7,9 +7,9 @@ from random import Random
 
 from coord.client.clock import Clock
 from coord.client.driver import Driver
-from coord.client.recipes.views.cache.aio import Informer
-from coord.client.recipes.views.discovery.instances import Instance
-from coord.client.recipes.views.discovery.state import ServiceView
+from coord.client.recipes.cache.range_cache import Informer
+from coord.client.recipes.discovery import ServiceView
+from coord.client.recipes.registration.instances import Instance
 from coord.client.txn import Key, integer
 from coord.loops.loop import Nursery
 

@@ -7,9 +7,9 @@ from contextlib import AbstractContextManager, contextmanager
 from random import Random
 from typing import Self
 
-from coord.client.recipes.views.cache.sync import BlockingInformer
-from coord.client.recipes.views.discovery.instances import Instance
-from coord.client.recipes.views.discovery.state import Picker, Policy, ServiceView
+from coord.client.recipes.cache.informer import BlockingInformer
+from coord.client.recipes.discovery import Picker, Policy, ServiceView
+from coord.client.recipes.registration.instances import Instance
 from coord.client.sync.driver import BlockingDriver
 from coord.client.txn import Key, integer
 from coord.system import forks, real_time

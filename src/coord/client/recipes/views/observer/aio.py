@@ -7,7 +7,7 @@ from typing import Self
 
 from coord.client.driver import Driver
 from coord.client.misuse import refuse_truth
-from coord.client.recipes.views.cache.aio import RangeCache
+from coord.client.recipes.cache.range_cache import RangeCache
 from coord.client.recipes.views.observer.state import NOT_ENTERED, Owner, owner_among
 from coord.client.txn import Key, key_bytes
 from coord.protocol.locks import interval_of

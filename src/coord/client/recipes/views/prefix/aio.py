@@ -7,10 +7,10 @@ from contextlib import AbstractAsyncContextManager
 from typing import Self
 
 from coord.client.driver import Driver
-from coord.client.recipes.views.cache.aio import Informer
-from coord.client.recipes.views.cache.catch_up import CLOSED, not_caught_up
+from coord.client.recipes.cache.catch_up import CLOSED, not_caught_up
+from coord.client.recipes.cache.range_cache import Informer
+from coord.client.recipes.view import PrefixView
 from coord.client.recipes.views.prefix.changes import Unread, ViewChange
-from coord.client.recipes.views.prefix.state import PrefixView
 from coord.client.txn import Key
 from coord.errors import ClientClosed
 from coord.loops.loop import Nursery

@@ -9,10 +9,10 @@ from contextlib import AbstractContextManager
 from types import CodeType
 from typing import Self
 
-from coord.client.recipes.views.cache.catch_up import CLOSED
-from coord.client.recipes.views.cache.sync import BlockingInformer
+from coord.client.recipes.cache.catch_up import CLOSED
+from coord.client.recipes.cache.informer import BlockingInformer
+from coord.client.recipes.view import PrefixView
 from coord.client.recipes.views.prefix.changes import Unread, ViewChange
-from coord.client.recipes.views.prefix.state import PrefixView
 from coord.client.sync.driver import BlockingDriver
 from coord.client.txn import Key
 

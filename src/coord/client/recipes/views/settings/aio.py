@@ -7,8 +7,8 @@ from os import PathLike
 from typing import Self
 
 from coord.client.driver import Driver
-from coord.client.recipes.views.cache.aio import Informer
-from coord.client.recipes.views.settings.state import Model, SettingsView
+from coord.client.recipes.cache.range_cache import Informer
+from coord.client.recipes.settings import Model, SettingsView
 from coord.client.txn import Key
 from coord.loops.loop import Nursery
 

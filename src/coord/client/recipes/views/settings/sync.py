@@ -6,8 +6,8 @@ from contextlib import AbstractContextManager
 from os import PathLike
 from typing import Self
 
-from coord.client.recipes.views.cache.sync import BlockingInformer
-from coord.client.recipes.views.settings.state import Model, SettingsView
+from coord.client.recipes.cache.informer import BlockingInformer
+from coord.client.recipes.settings import Model, SettingsView
 from coord.client.sync.driver import BlockingDriver
 from coord.client.txn import Key
 

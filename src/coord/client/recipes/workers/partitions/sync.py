@@ -13,8 +13,8 @@ from coord.client.recipes.runner.bridge import result_of, run_to_end, start_thre
 from coord.client.recipes.workers.partitions import aio
 from coord.client.recipes.workers.partitions.aio import Partition
 from coord.client.recipes.workers.partitions.steps import HeldName, Worker
-from coord.client.recipes.workers.work.kinds import require_done
 from coord.client.sync.driver import BlockingDriver
+from coord.client.work_functions import require_done
 from coord.errors import ClientClosed, LockLost
 
 

@@ -10,6 +10,7 @@ from coord.client.arguments import checked
 from coord.client.clock import ends_at
 from coord.client.default_fence import Fencing
 from coord.client.fence import Fence
+from coord.client.recipes.blocking_work import BlockingWorkContext
 from coord.client.recipes.locks.lock.sync import BlockingLock
 from coord.client.recipes.runner.bridge import run_steps, wait_then_ask
 from coord.client.recipes.session.sync import BlockingSession
@@ -17,7 +18,6 @@ from coord.client.recipes.workers.queue import inspect, steps
 from coord.client.recipes.workers.queue.claim import ATTEMPTS, RETRY_DELAYS_S, HeldItem, consumer_of
 from coord.client.recipes.workers.queue.inspect import SetAsideItem
 from coord.client.recipes.workers.queue.state import state_of
-from coord.client.recipes.workers.work.sync import BlockingWorkContext
 from coord.client.sync import threads
 from coord.client.sync.driver import BlockingDriver
 from coord.client.txn import Compare, Key, Operation, copy_parts, key_bytes, value_bytes

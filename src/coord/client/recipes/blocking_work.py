@@ -1,0 +1,67 @@
+"""The blocking context manager for a queue claim or a job run, which records whether its block succeeded."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from types import TracebackType
+from typing import cast
+
+from coord.client.clock import ends_at
+from coord.client.recipes.locks.lease.sync import BlockingLeaseHolder
+from coord.client.recipes.locks.lock.state import Terms
+from coord.client.recipes.locks.lock.sync import AcquirableLock, BlockingOwnershipT
+from coord.client.recipes.runner.bridge import run_steps
+from coord.client.recipes.runner.skipped_exit import watched_exit
+from coord.client.recipes.work import Work
+from coord.client.steps import StepsTimeout
+from coord.client.sync import threads
+from coord.errors import CoordError
+
+
+class BlockingWorkContext(AcquirableLock[BlockingOwnershipT]):
+    """Holds a queue item or a job run during a `with` block, and records the block's outcome."""
+
+    def __init__(
+        self, session: BlockingLeaseHolder, kind: type[BlockingOwnershipT], work: Work, wait: float | None
+    ) -> None:
+        super().__init__(session.driver, session._begin, kind, Terms([work], wait))
+
+    @watched_exit
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        try:
+            self._record(error)
+        except BaseException as raised:
+            super().__exit__(type(raised), raised, raised.__traceback__)
+            raise
+        super().__exit__(kind, error, trace)
+
+    def acquire(self) -> BlockingOwnershipT:
+        """Raise `TypeError`. Work needs a `with` block, because only its exit shows whether the work succeeded."""
+        raise TypeError(
+            f"acquire() cannot be used for {self._terms.templates[0].name}: use a `with` block, which records the "
+            "outcome when it exits"
+        )
+
+    async def __aenter__(self) -> BlockingOwnershipT:
+        """Raise `TypeError`, because the inherited `__aexit__` would not record the outcome of the work."""
+        raise TypeError(
+            f"`async with` cannot be used for {self._terms.templates[0].name} with the blocking client: use a plain "
+            "`with` block, or the async client from coord.connect"
+        )
+
+    def _record(self, error: BaseException | None) -> None:
+        driver = self._driver
+        block = self._block_of(threads.current_task(), None)
+        owned = None if block is None else block.held
+        if owned is None or owned.is_lost:
+            return
+        owned._leave_block(error)  # recording the outcome deletes the key of an item
+        work = cast("Work", owned._contender)
+        work.note_outcome(error)
+        if error is None:
+            run_steps(driver, work.record())
+        elif isinstance(error, Exception):
+            with suppress(CoordError, StepsTimeout):
+                run_steps(driver, work.record(), ends_at(driver.timeout))

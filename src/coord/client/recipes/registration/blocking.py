@@ -1,0 +1,137 @@
+"""Registers an instance of a service, for the blocking client."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Mapping
+from concurrent.futures import Future
+from contextlib import AbstractContextManager
+from functools import partial, wraps
+from typing import Any
+
+from attrs import evolve
+
+from coord.client import requests
+from coord.client.arguments import checked
+from coord.client.clock import ends_at
+from coord.client.driver import Driver
+from coord.client.recipes.locks.lease.sync import BlockingLeaseHolder
+from coord.client.recipes.registration.checks import HUNG, HUNG_RUNS_MAX, CheckSchedule, Health
+from coord.client.recipes.registration.registrar import Registrar, RegistrationState
+from coord.client.recipes.registration.registration import Registration
+from coord.client.recipes.runner.bridge import Bridged, Entered, result_of, start_thread
+from coord.client.sync import threads
+from coord.client.sync.portal import Portal
+from coord.errors import ClientClosed
+from coord.system import forks
+
+
+class BlockingRegistration(RegistrationState, Bridged[Registration], AbstractContextManager["BlockingRegistration"]):
+    """An instance that is registered while the block runs; made by `BlockingSession.register`.
+
+        with session.register("api", "10.0.0.5:80", check="tcp://10.0.0.5:80") as registration:
+            serve()
+
+    No failure of the cluster or of the session ends the block (S28). After the session is lost, the client registers
+    the instance again under a new lease, as soon as it can reach the cluster.
+
+    It may be entered again after its block.
+    """
+
+    def __init__(
+        self, session: BlockingLeaseHolder, registrar: Registrar, health: Health, schedule: CheckSchedule | None
+    ) -> None:
+        super().__init__(registrar, session.lease_deadline.lease)
+        self._session = session
+        self._health = health
+        self._schedule = schedule
+        self._checking: set[Future[object]] = set()
+        self._inner: Registration | None = None
+        """The async `Registration` that does the work on the client's thread; None until this object is entered."""
+        forks.register(self)
+
+    def reset_after_fork(self) -> None:
+        """Treat the instance as unregistered in a forked child, because its key belongs to the parent (S21)."""
+        self._registrar.move_to(0)
+
+    def _bridge(self) -> Entered[Registration]:
+        make = partial(self._new_registration, threads.current_task())
+        return Entered(self._session.driver, make, lambda inner: requests.delete_key(inner._claim.key, None))
+
+    def _new_registration(self, task: object, portal: Portal) -> Registration:
+        schedule = self._schedule
+        if schedule is not None and callable(check := schedule.check):
+            schedule = evolve(schedule, check=wraps(check)(lambda: self._check_in_thread(check)))
+        return Registration(self._session._holder_on(portal), self._registrar, self._health, schedule, task)
+
+    async def _check_in_thread(self, check: Callable[[], object]) -> object:
+        """Run a check function in a new thread, and return its result.
+
+        A timeout cancels only this wait, not the thread. So the thread counts towards `HUNG_RUNS_MAX` until it really
+        ends.
+        """
+        if len(self._checking) >= HUNG_RUNS_MAX:
+            raise TimeoutError(HUNG)
+        self._checking.add(outcome := start_thread(check, "coord check"))
+        outcome.add_done_callback(self._checking.discard)
+        return await result_of(outcome)
+
+    def _adopt(self, value: Registration) -> None:
+        self._inner = value
+
+    @property
+    def _is_inherited(self) -> bool:
+        return self._session.lease_deadline.is_inherited
+
+    @property
+    def is_registered(self) -> bool:
+        """True if the instance is in the registry, as far as is known."""
+        return not self._is_inherited and super().is_registered
+
+    @property
+    def _is_open(self) -> bool:
+        return not self._is_inherited and self._inner is not None and self._inner._is_entered
+
+    @property
+    def why_not(self) -> str:
+        """Why the instance is not registered: the last check's failure, or the last error.
+
+        Empty if it is registered.
+        """
+        if self._is_inherited:
+            return "it was created before a fork and belongs to the parent process"
+        return "it was not entered" if self._inner is None else self._inner.why_not
+
+    @checked
+    def update(self, metadata: Mapping[str, Any] | None, *, timeout: float | None = None) -> None:
+        """Replace the metadata. Returns once the registry has it, or the instance is deregistered.
+
+        Raises `TimeoutError` after `timeout` seconds; None waits forever. The change is still made as soon as the
+        cluster can be reached.
+        """
+        self._wait(lambda inner: inner.update(metadata), timeout)
+
+    def wait_registered(self, timeout: float | None = None) -> None:
+        """Return once the instance is registered: its checks pass, and the cluster has accepted it.
+
+        Raises `TimeoutError` if it is not registered after `timeout` seconds, also in an outage; None waits forever.
+        """
+        self._wait(Registration.wait_registered, timeout, lambda: self.is_registered)
+
+    def _wait(
+        self, work: Callable[[Registration], Awaitable[None]], timeout: float | None, is_done: Callable[[], bool] = bool
+    ) -> None:
+        until = ends_at(timeout)
+        inner = self._inner
+        if inner is None or not self._is_open:
+            reason = f": {self.why_not}" if self._is_inherited else ""
+            raise ClientClosed(f"the {self._claim.name} has ended{reason}")
+
+        async def work_in_time(driver: Driver) -> None:
+            with driver.loop.scope(deadline=until):
+                await work(inner)
+                return
+            if not is_done():
+                raise TimeoutError(f"{self._claim.name} took longer than {timeout:g} s: {self.why_not}")
+
+        threads.require_threads()
+        self._session.driver.run(work_in_time)

@@ -1,0 +1,222 @@
+"""Registers an instance of a service, for the async client."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from contextlib import AbstractAsyncContextManager
+from typing import Any
+
+from coord.client.arguments import checked
+from coord.client.core.retry import is_outage
+from coord.client.recipes.locks.lease.aio import LeaseHolder
+from coord.client.recipes.outages import PAUSE_S
+from coord.client.recipes.registration.checks import CheckSchedule, Health, watch_health
+from coord.client.recipes.registration.registrar import InstanceClaim, Registrar, RegistrationState, instance_claim
+from coord.client.recipes.runner.aio import run
+from coord.errors import ClientClosed, CoordError, NotFound
+
+
+class Registration(RegistrationState, AbstractAsyncContextManager["Registration"]):
+    """An instance that is registered while the block runs; made by `Session.register`.
+
+        async with session.register("api", "10.0.0.5:80", check="tcp://10.0.0.5:80") as registration:
+            await serve()
+
+    No failure of the cluster or of the session ends the block (S28). After the session is lost, the client registers
+    the instance again under a new lease, as soon as it can reach the cluster.
+
+    It may be entered again after its block.
+    """
+
+    def __init__(
+        self,
+        session: LeaseHolder,
+        registrar: Registrar,
+        health: Health,
+        schedule: CheckSchedule | None,
+        thread: object = None,
+    ) -> None:
+        super().__init__(registrar, session.lease_deadline.lease)
+        self._session = session
+        self._current: LeaseHolder | None = None
+        """The session whose lease the instance's key currently uses. After a loss, this is a replacement for
+        `_session`."""
+        self._thread = thread
+        self._loop = session.driver.loop
+        self._health = health
+        self._schedule = schedule
+        self._scope = self._loop.scope()
+        self._desired_changed = self._loop.event()
+        self._changed = self._loop.event()
+        self._ended = self._loop.event()
+        self._last_error = ""
+
+    async def __aenter__(self) -> Registration:
+        session = self._session
+        registrar = self._registrar
+        session.lease_deadline.check()
+        claim = instance_claim(registrar.service, session.lease_deadline.lease)
+        await session.claim(claim, claim, task=self._thread)
+        self._reset(claim)
+        try:
+            self._move_to(session)
+            if self._schedule is None:
+                # Without a health check, register right now, so that permanent errors are raised to the caller. An
+                # outage, or a lease that the cluster has just ended, must not keep the service from starting (S28). The
+                # background task retries those.
+                try:
+                    await run(session.driver, registrar.reconcile())
+                except CoordError as error:
+                    if not (is_outage(error) or isinstance(error, NotFound)):
+                        raise
+            session.nursery.start_soon(self._run)
+        except BaseException:
+            self._move_to(None)
+            await session.leave(claim)
+            raise
+        self._is_entered = True
+        return self
+
+    def _move_to(self, session: LeaseHolder | None) -> None:
+        if self._current is not None:
+            self._current._report_if_lost()
+            del self._current._registrars[self._registrar]
+        self._current = session
+        if session is not None:
+            session._registrars[self._registrar] = None
+        self._registrar.move_to(0 if session is None else session.lease)
+
+    def _reset(self, claim: InstanceClaim) -> None:
+        self._claim = claim
+        self._last_error = ""
+        self._scope = self._loop.scope()
+        self._ended = self._loop.event()
+        if self._schedule is not None:
+            self._health = self._health.clone()
+            self._registrar.is_healthy = False
+
+    async def __aexit__(self, *_: object) -> None:
+        if not self._is_entered:
+            return
+        self._session.driver.require_own_run()
+        self._is_entered = False
+        self._scope.cancel()
+        with self._loop.scope(shield=True):
+            # This shielded wait is short: at most, the background task has to revoke the lease of a replacement
+            # session.
+            await self._ended.wait()
+        await self._session.leave(self._claim)
+
+    def stop(self) -> None:
+        """Cancel the background task that keeps the instance registered, without waiting for it to end."""
+        self._scope.cancel()
+
+    @property
+    def why_not(self) -> str:
+        """Why the instance is not registered: the last check's failure, or the last error.
+
+        Empty if it is registered.
+        """
+        if self.is_registered:
+            return ""
+        if not self.is_healthy:
+            return self._health.why_not
+        return self._last_error or "it is being registered"
+
+    @checked
+    async def update(self, metadata: Mapping[str, Any] | None) -> None:
+        """Replace the metadata. Returns once the registry has it, or the instance is deregistered as unhealthy.
+
+        Raises `ClientClosed` if the registration ends first. If the call is cancelled, the change is still made as soon
+        as the cluster can be reached.
+        """
+        self._session.driver.require_own_run()
+        self._registrar.set_metadata(metadata)
+        self._request_reconcile()
+        await self._wait_until(lambda: self._registrar.is_reconciled)
+
+    async def wait_registered(self) -> None:
+        """Return once the instance is registered: its checks pass, and the cluster has accepted it."""
+        await self._wait_until(lambda: self.is_registered)
+
+    async def _wait_until(self, condition: Callable[[], bool]) -> None:
+        self._session.driver.require_own_run()
+        await self._loop.checkpoint()
+        while not condition():
+            if self._ended.is_set():
+                raise ClientClosed(f"the {self._claim.name} has ended")
+            await self._changed.wait()
+
+    async def _run(self) -> None:
+        try:
+            with self._scope:
+                async with self._loop.nursery() as nursery:
+                    nursery.start_soon(self._keep)
+                    if (schedule := self._schedule) is not None:
+                        check = schedule.check
+                        interval_s = schedule.interval_s
+                        timeout_s = schedule.timeout_s
+                        nursery.start_soon(
+                            watch_health, check, self._health, interval_s, timeout_s, self._on_health_changed
+                        )
+        finally:
+            self._move_to(None)
+            self._ended.set()
+            self._notify()
+
+    def _on_health_changed(self) -> None:
+        self._registrar.is_healthy = self._health.is_healthy
+        self._request_reconcile()
+
+    async def _keep(self) -> None:
+        await self._keep_under(self._session)
+        if self._session.was_closed:
+            # The program closed the session, and that ends the registration too.
+            self._scope.cancel()
+        while True:
+            # S28: the instance is still wanted after its session is lost, and needs a new lease.
+            session = self._session.clone()
+            try:
+                async with session:
+                    self._move_to(session)
+                    await self._keep_under(session)
+            except Exception as error:
+                self._last_error = str(error) or repr(error)
+            await self._loop.sleep(PAUSE_S)
+
+    async def _keep_under(self, session: LeaseHolder) -> None:
+        """Keep the instance registered under the lease of `session`, and return when that session is lost or closed."""
+        async with self._loop.nursery() as nursery:
+            nursery.start_soon(self._reconcile, session)
+            await session.wait_lost()
+            nursery.cancel_scope.cancel()
+        self._move_to(None)
+        self._last_error = session.lease_deadline.why_lost
+        self._notify()
+
+    async def _reconcile(self, session: LeaseHolder) -> None:
+        while True:
+            desired_changed = self._desired_changed
+            try:
+                await run(session.driver, self._registrar.reconcile())
+                self._last_error = ""
+                self._notify()
+                with self._loop.within(session.lease_deadline.ttl_s):
+                    await desired_changed.wait()
+                if not desired_changed.is_set():
+                    await run(session.driver, self._registrar.confirm())
+            except Exception as error:
+                # Writing or reading the instance's key has failed. Any error may be transient, so keep its text for
+                # `why_not`, and retry after a pause.
+                self._last_error = str(error) or repr(error)
+                self._notify()
+                await self._loop.sleep(PAUSE_S)
+
+    def _request_reconcile(self) -> None:
+        self._desired_changed.set()
+        self._desired_changed = self._loop.event()
+        self._notify()
+
+    def _notify(self) -> None:
+        self._changed.set()
+        self._changed = self._loop.event()
