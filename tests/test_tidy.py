@@ -382,7 +382,7 @@ def test_the_blocking_client_loads_no_trio() -> None:
     assert not loaded_by("import coord.client.sync.client") & {"trio", "lmdb", "structlog", "asyncio"}
     assert not loaded_by("import coord; coord.connect_sync") & {"trio", "lmdb", "structlog", "asyncio"}
     # The same holds for the recipes, and for the commands that use them.
-    recipes = [module.name for module in MODULES if re.fullmatch(r"client\.recipes\.[\w.]+\.sync", module.name)]
+    recipes = [module.name for module in MODULES if module.name.startswith("client.recipes.")]
     assert len(recipes) >= 10
     commands = [
         "cli.commands.locks.lock",
@@ -397,6 +397,12 @@ def test_the_blocking_client_loads_no_trio() -> None:
 @pytest.mark.slow
 def test_a_client_on_trio_loads_no_asyncio() -> None:
     assert "asyncio" not in loaded_by("import coord.client.client")
+
+
+@pytest.mark.slow
+def test_an_async_client_loads_no_event_loop_for_threads() -> None:
+    """The blocking client's driver and bridge would add a tenth to the start of an async program."""
+    assert not loaded_by("import coord.client.client") & {"coord.client.sync.portal", "concurrent.futures"}
 
 
 def test_a_script_that_only_puts_and_gets_loads_no_recipes() -> None:

@@ -27,8 +27,8 @@ import trio
 from attrs import define, field
 
 import coord
-from coord.client.recipes.jobs import late_success
 from coord.client.recipes.jobs.caller import Caller as JobCaller
+from coord.client.recipes.jobs.caller import record_late
 from coord.client.steps import Steps
 from coord.client.work_keys import records
 from coord.errors import CoordError
@@ -88,7 +88,7 @@ class _Observer:
             self.report.happened["complete across a restore"] += client._driver.core.cluster_id != period[0]
 
     def record_late(self, caller: JobCaller) -> Steps[bool]:
-        is_recorded = yield from late_success.record_late(caller)
+        is_recorded = yield from record_late(caller)
         self.report.happened["recorded late" if is_recorded else "not recorded"] += 1
         if is_recorded:
             self.recorded.add(period := _period_of(caller))

@@ -12,7 +12,7 @@ import trio
 from attrs import define, field
 
 from coord.client.client import Client
-from coord.client.recipes.views.observer.state import Owner
+from coord.client.recipes.observer import Owner
 from coord.errors import CoordError, LeadershipLost
 from coord.testing import Cluster
 from simulators.nodes.scenarios import play

@@ -8,10 +8,8 @@ from types import SimpleNamespace
 import pytest
 import trio
 
-from coord.client.recipes.jobs import caller as steps
-from coord.client.recipes.jobs import marks as forgotten
-from coord.client.recipes.jobs import period_marks
-from coord.client.recipes.jobs.clock_skew import skew_of
+from coord.client.recipes.jobs import caller, marks
+from coord.client.recipes.jobs.clocks import skew_of
 from coord.client.work_keys import records
 from coord.errors import LockTimeout, RunFailed
 from simulators.nodes.scenarios import play
@@ -28,8 +26,8 @@ def with_dates(scenario):
             async with cluster.client() as client, client.session() as session:
                 await scenario(client, session, Dates(monkeypatch, cluster, None, 0))
 
-        monkeypatch.setattr(steps, "PERIODS_KEPT", 3)
-        monkeypatch.setattr(steps, "EARLY_PERIODS_KEPT", 4)
+        monkeypatch.setattr(caller, "PERIODS_KEPT", 3)
+        monkeypatch.setattr(caller, "EARLY_PERIODS_KEPT", 4)
         play(main, size=1)
 
     return test
@@ -83,7 +81,7 @@ async def strip_to_what_0_4_stores(client):
     await forget_the_schedules(client)
     await client.delete("job/once/forgotten/periods")
     for mark in (await client.range_response("job/once/period/", prefix=True)).kvs:
-        await client.put(mark.key, period_marks.encode(records.decode([mark])))
+        await client.put(mark.key, marks.encode_runs(records.decode([mark])))
 
 
 @with_dates
@@ -192,7 +190,7 @@ async def test_a_run_stores_when_the_next_is_due_by_the_clusters_clock(client, s
     ("options", "wait_s"), [({"every": 60}, 590), ({"every": 1}, 20), ({"cron": "*/2 * * * *"}, 1190), ({}, 86400)]
 )
 def test_the_default_wait_is_ten_periods(options, wait_s):
-    job = steps.job_of("j", options.get("every"), None if options else "a", False, lambda: 6010, options.get("cron"))
+    job = caller.job_of("j", options.get("every"), None if options else "a", False, lambda: 6010, options.get("cron"))
     assert job.default_wait_s == wait_s
 
 
@@ -218,17 +216,17 @@ async def test_a_copy_of_a_runners_key_keeps_no_run_running(client, session):
 
 
 def test_what_is_kept_of_forgotten_marks_is_bounded():
-    assert len(forgotten.with_periods([], range(0, 6000, 60))) == 8
+    assert len(marks.with_periods([], range(0, 6000, 60))) == 8
     found = []
     for number in range(257):
-        found = [SimpleNamespace(value=forgotten.with_id(found, b"%d" % number))]
-    assert [forgotten.has_id(found, one) for one in (b"0", b"1", b"256")] == [False, True, True]
+        found = [SimpleNamespace(value=marks.with_id(found, b"%d" % number))]
+    assert [marks.has_id(found, one) for one in (b"0", b"1", b"256")] == [False, True, True]
 
 
 def test_a_damaged_bound_is_not_guessed():
     advice = "in a valid format: if another program owns the key, choose another name"
     with pytest.raises(ValueError, match=f"does not contain the job's periods {advice}"):
-        forgotten.spans_in([SimpleNamespace(key=b"k", value=b"[1]")])
+        marks.spans_in([SimpleNamespace(key=b"k", value=b"[1]")])
     advice = "in a valid format: .* delete the key only if it is acceptable for the job to repeat a run"
     with pytest.raises(ValueError, match=f"does not contain the job's record of runs {advice}"):
         records.decode([SimpleNamespace(key=b"k", value=b"[1]")])
@@ -284,19 +282,19 @@ async def test_a_clock_that_goes_wrong_during_the_wait_does_not_move_the_bound(c
 @pytest.mark.parametrize(("every", "run_id"), [(60, None), (None, "a")])
 def test_cron_goes_with_no_other_schedule(every, run_id):
     with pytest.raises(ValueError, match="exactly one of every=, id= and cron="):
-        steps.job_of("j", every, run_id, False, lambda: 0, "@daily")
+        caller.job_of("j", every, run_id, False, lambda: 0, "@daily")
 
 
 def test_a_span_that_has_not_begun_refuses_only_its_own_periods():
     spans = [(0, 100), (500, 600)]
     ends = (100, 101, 499, 500, 600, 601)
-    assert [end for end in ends if forgotten.has_period(spans, end, now_s=499)] == [100, 500, 600]
-    assert [end for end in ends if not forgotten.has_period(spans, end, now_s=500)] == [601]
+    assert [end for end in ends if marks.has_period(spans, end, now_s=499)] == [100, 500, 600]
+    assert [end for end in ends if not marks.has_period(spans, end, now_s=500)] == [601]
 
 
 def test_a_period_inside_a_span_does_not_shorten_it():
     spans = [(start, start + 50) for start in range(0, 800, 100)]
-    assert forgotten.with_periods(spans, [720]) == spans
+    assert marks.with_periods(spans, [720]) == spans
 
 
 @pytest.mark.parametrize(("period_s", "limit_s"), [(1, 30), (3600, 1800)])

@@ -13,7 +13,7 @@ from types import SimpleNamespace
 import pytest
 import trio
 
-from coord.client.recipes.jobs import caller as steps
+from coord.client.recipes.jobs import caller
 from coord.client.recipes.runner.aio import run
 from coord.client.work_keys.job_status import status_of
 from coord.errors import RunFailed
@@ -333,7 +333,7 @@ async def test_a_failed_run_is_repeated_by_the_new_schedule_unless_it_runs_at_mo
 
 @with_a_job
 async def test_a_rollback_to_a_long_period_repeats_nothing(job):
-    job.dates.monkeypatch.setattr(steps, "PERIODS_KEPT", 3)
+    job.dates.monkeypatch.setattr(caller, "PERIODS_KEPT", 3)
     await job.call("1 3:00", THREE)
     for hour in range(3, 9):
         await job.call(f"2 {hour}:00", "0 * * * *")

@@ -13,7 +13,7 @@ import trio
 from attrs import evolve
 
 from coord.client.driver import Driver
-from coord.client.recipes.jobs import caller as steps
+from coord.client.recipes.jobs import caller
 from coord.errors import InvalidArgument, LockLost, OutcomeUnknown, RunFailed
 from coord.protocol.markers import MARKER
 from coord.protocol.ops import Op
@@ -105,8 +105,8 @@ async def test_a_cancellation_after_the_work_keeps_its_success(client, session):
 
 @on_a_node
 async def test_records_are_bounded_and_failures_push_out_no_success(client, session, monkeypatch):
-    monkeypatch.setattr(steps, "RUNS_KEPT", 2)
-    monkeypatch.setattr(steps, "IDS_KEPT", 3)
+    monkeypatch.setattr(caller, "RUNS_KEPT", 2)
+    monkeypatch.setattr(caller, "IDS_KEPT", 3)
     for one, work in zip("zyxwwww", [succeed] * 3 + [fail] * 4, strict=True):
         with suppress(KeyError):
             await session.once("j", work, id=one)
@@ -203,7 +203,7 @@ def test_a_clock_that_is_behind_repeats_no_forgotten_period(monkeypatch):
             with pytest.raises(RunFailed, match="180 s behind"):
                 await dates.once(session, -180)
 
-    monkeypatch.setattr(steps, "PERIODS_KEPT", 2)
+    monkeypatch.setattr(caller, "PERIODS_KEPT", 2)
     play(scenario)
 
 

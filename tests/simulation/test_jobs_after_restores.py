@@ -9,8 +9,7 @@ import trio
 from attrs import evolve
 
 from coord.client.admin.locks import LocksResponse
-from coord.client.recipes.jobs.clock_skew import Skew
-from coord.client.recipes.jobs.clocks import Correction, unknown_until
+from coord.client.recipes.jobs.clocks import Correction, Skew, unknown_until
 from coord.client.recipes.jobs.periods import schedule_of
 from coord.client.recipes.jobs.zones import zone_of
 from coord.errors import RunFailed

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 import trio
 
-from coord.client.recipes.views.discovery.aio import Discovery
+from coord.client.recipes.discovery import Discovery
 from coord.testing import Cluster
 from simulators.nodes.scenarios import play
 from tests.simulation.faults import TTL_S

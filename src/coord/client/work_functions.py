@@ -8,6 +8,8 @@ from __future__ import annotations
 
 import dis
 import inspect
+from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from itertools import pairwise
 from types import CodeType
@@ -38,6 +40,20 @@ def require_async(work: object) -> None:
         return
     if code is None or code.co_flags & _YIELDS or _returns_only_constants(code):
         raise TypeError(f"{TAKES_ASYNC}, not {work!r:.60}: write 'async def', or use connect_sync")
+
+
+def require_one_argument(work: Callable[..., object]) -> None:
+    """Raise `TypeError` unless `work` can be called with one argument.
+
+    Otherwise every call would fail, and all items of a queue would end up being set aside.
+    """
+    try:
+        with suppress(ValueError):  # some builtins have no signature
+            inspect.signature(work, follow_wrapped=False).bind(None)
+    except TypeError:
+        raise TypeError(
+            f"the work function must accept one argument (the item, partition or run), but {work!r:.60} does not"
+        ) from None
 
 
 def is_undone(result: object) -> bool:

@@ -188,7 +188,7 @@ def test_objects_of_a_client_cannot_be_pickled_and_say_what_to_do() -> None:
     with coord.connect_sync(ENDPOINT) as client:
         session, view = client.session(), client.discover("api")
         # An instance can be pickled: a program may pass it to the workers of a pool.
-        view._update(CacheState({b"api/instance/7": a_pair(7, b'{"address":"a:1","metadata":{"zone":"b"}}')}))
+        view._service.update(CacheState({b"api/instance/7": a_pair(7, b'{"address":"a:1","metadata":{"zone":"b"}}')}))
         assert pickle.loads(pickle.dumps(view.pick())) == view.pick()
         refuse(session, session.lock("a"), session.register("api", "a:1"), session.double_barrier("a", 2), view)
         refuse(client.observe("a"), client.queue("a"), client.barrier("a"))

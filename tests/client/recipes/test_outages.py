@@ -6,7 +6,7 @@ import pytest
 import trio
 
 import coord
-from coord.client.recipes.cache.informer import BlockingRangeCache
+from coord.client.recipes.cache.range_cache import BlockingRangeCache
 from coord.errors import (
     LockUnreachable,
     ResourceExhausted,

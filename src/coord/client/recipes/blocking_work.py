@@ -1,18 +1,22 @@
-"""The blocking context manager for a queue claim or a job run, which records whether its block succeeded."""
+"""Queue claims and job runs for threads: the blocking side of `work.py` and `jobs/run.py`.
+
+It has a file of its own, so that an async program does not load the blocking client.
+"""
 
 from __future__ import annotations
 
+import threading
 from contextlib import suppress
 from types import TracebackType
-from typing import cast
 
 from coord.client.clock import ends_at
+from coord.client.recipes.jobs.run import HeldRun
 from coord.client.recipes.locks.lease.sync import BlockingLeaseHolder
 from coord.client.recipes.locks.lock.state import Terms
-from coord.client.recipes.locks.lock.sync import AcquirableLock, BlockingOwnershipT
+from coord.client.recipes.locks.lock.sync import AcquirableLock, BlockingLock, BlockingOwnershipT
 from coord.client.recipes.runner.bridge import run_steps
 from coord.client.recipes.runner.skipped_exit import watched_exit
-from coord.client.recipes.work import Work
+from coord.client.recipes.work import Work, end_work
 from coord.client.steps import StepsTimeout
 from coord.client.sync import threads
 from coord.errors import CoordError
@@ -53,15 +57,23 @@ class BlockingWorkContext(AcquirableLock[BlockingOwnershipT]):
 
     def _record(self, error: BaseException | None) -> None:
         driver = self._driver
-        block = self._block_of(threads.current_task(), None)
-        owned = None if block is None else block.held
-        if owned is None or owned.is_lost:
+        if (work := end_work(self._block_of(threads.current_task(), None), error)) is None:
             return
-        owned._leave_block(error)  # recording the outcome deletes the key of an item
-        work = cast("Work", owned._contender)
-        work.note_outcome(error)
         if error is None:
             run_steps(driver, work.record())
         elif isinstance(error, Exception):
             with suppress(CoordError, StepsTimeout):
                 run_steps(driver, work.record(), ends_at(driver.timeout))
+
+
+class BlockingRun(HeldRun, BlockingLock):
+    """A run of a job; `BlockingSession.once` gives it to the work.
+
+    It fences the writes of the work, unless the job is at-most-once. Pass it to other writes as `fence=run`.
+    """
+
+    @property
+    def lost(self) -> threading.Event:
+        """An event that is set once the run's lock is lost. Threads can wait for it."""
+        self._completion.watches_loss = True
+        return super().lost

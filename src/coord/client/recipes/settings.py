@@ -1,29 +1,51 @@
-"""Builds a program's settings from the keys below a prefix, as an object of its own class.
+"""Typed settings, built from the keys below a prefix and updated when those keys change.
 
-attrs classes and dataclasses do not check the types that they declare, so `convert` does. Models of pydantic validate
-themselves.
+`Schema` converts the keys into an object of the program's own class. attrs classes and dataclasses do not check the
+types that they declare, so `convert` does. Models of pydantic validate themselves. `SettingsLoader` keeps the last
+valid object, and saves its keys in a `CacheFile` for starting during an outage.
 """
 
 from __future__ import annotations
 
+import json
+import os
 import sys
 from collections.abc import Mapping, Sequence, Set
-from contextlib import suppress
+from contextlib import AbstractAsyncContextManager, AbstractContextManager, suppress
 from dataclasses import is_dataclass
 from inspect import Parameter, formatannotation, signature
 from os import PathLike
 from pathlib import Path
 from types import UnionType
-from typing import Any, Final, Generic, Literal, TypeVar, Union, get_args, get_origin, get_type_hints
+from typing import (
+    TYPE_CHECKING,
+    Any,
+    Final,
+    Generic,
+    Literal,
+    Self,
+    TypeVar,
+    Union,
+    get_args,
+    get_origin,
+    get_type_hints,
+)
 
-from attrs import has
+from attrs import frozen, has
 
 from coord.client.core.retry import is_outage
+from coord.client.driver import Driver
 from coord.client.log import LOG
-from coord.client.recipes.cache.contents import CATCH_UP_S
-from coord.client.recipes.views.settings.cache_file import CacheFile
+from coord.client.recipes.cache.contents import CATCH_UP_S, CachedRange
+from coord.client.recipes.cache.informer import BlockingInformer, Informer
 from coord.client.txn import Key, key_bytes
-from coord.types import KeyValue
+from coord.files.atomic_file import write_atomically
+from coord.loops.loop import Nursery
+from coord.types import KeyValue, LeaseId, Revision
+
+if TYPE_CHECKING:
+    from coord.client.sync.driver import BlockingDriver
+
 
 Model = TypeVar("Model")
 _PYDANTIC_METHOD: Final = "model_validate"
@@ -133,41 +155,66 @@ def _reason(error: Exception) -> str:
     return str(error.args[0]) if error.args else type(error).__name__
 
 
-class SettingsView(Generic[Model]):
-    """The newest valid settings below `name/`. This is the base class of `Settings` and `BlockingSettings`."""
+@frozen
+class CacheFile:
+    """A local JSON file with the values of the settings below `prefix`. Any number of processes may share it."""
 
-    _current: Model
+    path: Path
+    prefix: bytes
 
-    def __init__(self, name: Key, kind: type[Model], cache_file: str | PathLike[str] | None, how_to_enter: str) -> None:
-        self._prefix = key_bytes(name).rstrip(b"/") + b"/"
-        self._file = None if cache_file is None else CacheFile(Path(cache_file).absolute(), self._prefix)
+    def exists(self) -> bool:
+        """Return whether the file exists and is readable. Unlike `Path.exists`, this never raises."""
+        return os.access(self.path, os.R_OK)
+
+    def read(self) -> dict[bytes, KeyValue]:
+        """Return the saved settings as key-value pairs, by full key. Raises `OSError` or `ValueError`."""
+        match json.loads(self.path.read_bytes()):
+            case {"prefix": str(prefix), "values": dict(values)} if _bytes(prefix) == self.prefix:
+                pairs = ((self.prefix + _bytes(name), _bytes(value)) for name, value in values.items())
+                return {key: KeyValue(key, Revision(0), Revision(0), 0, LeaseId(0), value) for key, value in pairs}
+        raise ValueError(f"the file does not contain the settings under the prefix {_text(self.prefix)}")
+
+    def write(self, pairs: Mapping[str, KeyValue]) -> None:
+        """Replace the file if it differs. A failure is logged, because the settings work without the file."""
+        values = {name: _text(pair.value) for name, pair in sorted(pairs.items())}
+        text = json.dumps({"prefix": _text(self.prefix), "values": values}, indent=2) + "\n"
+        try:
+            if not self.exists() or self.path.read_bytes() != text.encode():
+                self.path.parent.mkdir(parents=True, exist_ok=True)
+                # Only the owner may read the file, because settings may contain secrets.
+                write_atomically(self.path, text, 0o600, writer=os.urandom(8).hex())
+        except OSError as error:
+            LOG.warning(
+                "cannot save the settings under %s to the cache file %s: %s", _text(self.prefix), self.path, error
+            )
+
+
+def _text(data: bytes) -> str:
+    return data.decode(errors="surrogateescape")
+
+
+def _bytes(text: object) -> bytes:
+    if not isinstance(text, str):
+        raise ValueError("the file contains a value that is not a string")
+    return text.encode(errors="surrogateescape")
+
+
+class SettingsLoader(Generic[Model]):
+    """Keeps the newest valid settings below `name/` in `current`, which exists once `is_loaded` is True."""
+
+    current: Model
+
+    def __init__(self, name: Key, kind: type[Model], cache_file: str | PathLike[str] | None) -> None:
+        self.prefix = key_bytes(name).rstrip(b"/") + b"/"
+        self._file = None if cache_file is None else CacheFile(Path(cache_file).absolute(), self.prefix)
         self._saved: dict[str, KeyValue] | None = None
         self._schema = Schema(kind)
-        self._how_to_enter = how_to_enter
-        """The statement that error messages suggest for entering the settings. It is cleared once they are loaded, so a
-        non-empty value also means that they have not been entered yet."""
+        self.is_loaded = False
         self._why_invalid = ""
         """Why the current keys are not valid settings, or empty if they are. It is kept so that each problem is logged
         only once."""
 
-    @property
-    def current(self) -> Model:
-        """The newest valid settings. This does not wait, except at its first use in a forked process."""
-        if self._how_to_enter:
-            raise RuntimeError(
-                f"the settings cannot be read before their block is entered: write `{self._how_to_enter}`"
-            )
-        self._resume()
-        return self._current
-
-    def _resume(self) -> None:
-        """Restart the updates after a fork. This hook does nothing here; the blocking client overrides it."""
-
-    def _require_new(self) -> None:
-        if not self._how_to_enter:
-            raise ValueError("a settings object can be entered only once: create a new one with client.settings()")
-
-    def _first_timeout(self, timeout: float | None) -> float | None:
+    def first_timeout(self, timeout: float | None) -> float | None:
         """Return the timeout for the first read of the settings.
 
         If a cache file exists and the caller gave no timeout, it is short. During an outage, a web server's worker must
@@ -175,18 +222,18 @@ class SettingsView(Generic[Model]):
         """
         return CATCH_UP_S if timeout is None and self._file is not None and self._file.exists() else timeout
 
-    def _load_first(self, kvs: Mapping[bytes, KeyValue]) -> None:
+    def load_first(self, kvs: Mapping[bytes, KeyValue]) -> None:
         """Load the first settings. Raises `ValueError` if they are invalid."""
         try:
-            self._current = self._read(kvs)
+            self.current = self._read(kvs)
         except ValueError as error:
             raise ValueError(
-                f"the settings under the prefix {self._prefix_text} are invalid: {error}"
+                f"the settings under the prefix {self.prefix_text} are invalid: {error}"
             ) from error.__cause__
-        self._how_to_enter = ""
+        self.is_loaded = True
         self._save(kvs)
 
-    def _load_last_known(self, error: BaseException) -> bool:
+    def load_last_known(self, error: BaseException) -> bool:
         """Load the settings from the cache file, if the first read failed with an outage or an invalid value.
 
         Return whether that succeeded.
@@ -194,18 +241,18 @@ class SettingsView(Generic[Model]):
         if self._file is None or not (isinstance(error, ValueError) or is_outage(error)):
             return False
         try:
-            self._current = self._read(self._file.read())
+            self.current = self._read(self._file.read())
         except (OSError, ValueError, RecursionError) as unusable:
             error.add_note(f"the settings cannot be loaded from the cache file {self._file.path} either: {unusable}")
             return False
         LOG.warning(
             "the settings under %s were loaded from the cache file %s, because loading them from the cluster failed: "
             "%s",
-            self._prefix_text,
+            self.prefix_text,
             self._file.path,
             error,
         )
-        self._how_to_enter = ""
+        self.is_loaded = True
         return True
 
     def _save(self, kvs: Mapping[bytes, KeyValue]) -> None:
@@ -213,38 +260,42 @@ class SettingsView(Generic[Model]):
             return
         # Save every key that could be a setting, not only those that this class uses. A process with another class,
         # such as the next release, may share the file, and would silently use its default for a missing name.
-        named = ((key.removeprefix(self._prefix).decode(errors="replace"), pair) for key, pair in kvs.items())
+        named = ((key.removeprefix(self.prefix).decode(errors="replace"), pair) for key, pair in kvs.items())
         if (pairs := {name: pair for name, pair in named if name.isidentifier()}) != self._saved:
             self._saved = pairs
             self._file.write(pairs)
 
-    def _update(self, kvs: Mapping[bytes, KeyValue]) -> bool:
-        """Build new settings from `kvs`, and return whether they have changed. Invalid ones are logged and ignored."""
+    def follow(self, cached: CachedRange) -> bool:
+        """Build new settings from the cache, and return whether they have changed. Invalid ones are only logged."""
+        if not cached.state.was_read:
+            return False
+        kvs = cached.kvs
         try:
             found = self._read(kvs)
             why_invalid = ""
             self._save(kvs)
         except ValueError as error:
-            found = self._current
+            found = self.current
             why_invalid = str(error)
             if why_invalid != self._why_invalid:
                 LOG.warning(
                     "the new settings under %s are invalid, so the previous values remain in use: %s",
-                    self._prefix_text,
+                    self.prefix_text,
                     why_invalid,
                 )
         self._why_invalid = why_invalid
-        is_changed = bool(found != self._current)
+        is_changed = bool(found != self.current)
         if is_changed:
-            self._current = found
+            self.current = found
         return is_changed
 
     @property
-    def _prefix_text(self) -> str:
-        return self._prefix.decode(errors="backslashreplace")
+    def prefix_text(self) -> str:
+        """The prefix, as messages show it."""
+        return self.prefix.decode(errors="backslashreplace")
 
     def _pairs_in(self, kvs: Mapping[bytes, KeyValue]) -> dict[str, KeyValue]:
-        return {name: pair for name in self._schema.hints if (pair := kvs.get(self._prefix + name.encode()))}
+        return {name: pair for name in self._schema.hints if (pair := kvs.get(self.prefix + name.encode()))}
 
     def _read(self, kvs: Mapping[bytes, KeyValue]) -> Model:
         hints = self._schema.hints
@@ -260,3 +311,184 @@ def _value(pair: KeyValue, hint: Any) -> Any:
     # For a `str` setting, keep text that happens to be valid JSON, such as `7`, as text.
     is_text = hint is str or (hint == (str | None) and found is not None)
     return pair.value.decode() if is_text and not isinstance(found, str) else found
+
+
+class SettingsView(Generic[Model]):
+    """What `Settings` and `BlockingSettings` offer alike."""
+
+    def __init__(self, loader: SettingsLoader[Model], usage: str) -> None:
+        self._loader = loader
+        self._usage = usage
+
+    @property
+    def current(self) -> Model:
+        """The newest valid settings. This does not wait, except at its first use in a forked process."""
+        if not self._loader.is_loaded:
+            raise RuntimeError(f"the settings cannot be read before their block is entered: write `{self._usage}`")
+        self._resume()
+        return self._loader.current
+
+    def _resume(self) -> None:
+        """Restart the updates after a fork. This hook does nothing here; the blocking client overrides it."""
+
+    def _require_new(self) -> None:
+        if self._loader.is_loaded:
+            raise ValueError("a settings object can be entered only once: create a new one with client.settings()")
+
+
+class Settings(SettingsView[Model], AbstractAsyncContextManager["Settings[Model]"]):
+    """The newest valid settings of a program, as an object of its own class; made by `Client.settings`.
+
+        @dataclass(frozen=True)
+        class Limits:
+            rate: int = 100                             # the key api/rate, such as 250
+            colour: str = "green"                       # the key api/colour, with or without quotes
+
+        async with client.settings("api", Limits) as settings:
+            print(settings.current.rate)
+            limits = await settings.changed()
+
+    Entering reads the settings, and raises `ValueError` if they are invalid. After that, they follow the cluster by
+    themselves. Invalid ones change nothing, and are logged once to `coord.client`. During an outage the settings
+    stay as they are.
+
+    Any number of tasks may use this object, but it can be entered only once.
+    """
+
+    def __init__(
+        self,
+        driver: Driver,
+        nursery: Nursery,
+        name: Key,
+        kind: type[Model],
+        timeout: float | None,
+        cache_file: str | PathLike[str] | None = None,
+    ) -> None:
+        loader = SettingsLoader(name, kind, cache_file)
+        super().__init__(loader, "async with client.settings(…) as settings:")
+        self._driver = driver
+        self._informer = Informer(driver, nursery, loader.prefix, loader.first_timeout(timeout), loader.follow)
+
+    async def __aenter__(self) -> Self:
+        self._require_new()
+        cache = self._informer.cache
+        try:
+            self._loader.load_first((await cache.__aenter__()).kvs)
+        except BaseException as error:
+            if not self._loader.load_last_known(error):
+                await cache.__aexit__()
+                raise
+        self._informer.start()
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        self._driver.require_own_run()
+        await self._informer.stop()
+
+    async def changed(self, known: Model | None = None) -> Model:
+        """Wait until the settings have changed, and return them; several changes may come as one.
+
+        If the settings differ from `known`, it returns at once. So this loop misses no change, however long its
+        work takes:
+
+            limits = settings.current
+            while True:
+                limits = await settings.changed(limits)
+
+        Raises `ClientClosed` if the settings are closed meanwhile.
+        """
+        self._driver.require_own_run()
+        current = self.current
+        known = current if known is None else known
+        await self._informer.wait(lambda: self._loader.current != known, "the settings were closed")
+        return self._loader.current
+
+
+class BlockingSettings(SettingsView[Model], AbstractContextManager["BlockingSettings[Model]"]):
+    """The newest valid settings of a program, as an object of its own class; made by `BlockingClient.settings`.
+
+        @dataclass(frozen=True)
+        class Limits:
+            rate: int = 100                             # the key api/rate, such as 250
+            colour: str = "green"                       # the key api/colour, with or without quotes
+
+        with client.settings("api", Limits) as settings:
+            print(settings.current.rate)
+            limits = settings.changed()
+
+    Entering reads the settings, and raises `ValueError` if they are invalid. After that, they follow the cluster by
+    themselves. Invalid ones change nothing, and are logged once to `coord.client`. During an outage the settings
+    stay as they are.
+
+    Any number of threads may use them, but they can be entered only once.
+    """
+
+    def __init__(
+        self,
+        driver: BlockingDriver,
+        name: Key,
+        kind: type[Model],
+        timeout: float | None,
+        cache_file: str | PathLike[str] | None = None,
+    ) -> None:
+        loader = SettingsLoader(name, kind, cache_file)
+        super().__init__(loader, "with client.settings(…) as settings:")
+        self._informer = BlockingInformer(
+            driver, loader.prefix, loader.first_timeout(timeout), f"coord settings {loader.prefix_text}", loader.follow
+        )
+
+    def __enter__(self) -> Self:
+        return self.open()
+
+    def open(self) -> Self:
+        """Enter the settings without a block, as at the top of a module.
+
+        They follow the cluster until you call `close`, or the client closes.
+        """
+        self._require_new()
+        cache = self._informer.cache
+        try:
+            self._loader.load_first(cache.__enter__().kvs)
+        except BaseException as error:
+            if not self._loader.load_last_known(error):
+                cache.__exit__()
+                raise
+        self._informer.start()
+        return self
+
+    def close(self) -> None:
+        """Stop following the cluster, as the end of a `with` block does. `current` keeps the last settings.
+
+        It does nothing if the settings are not open.
+        """
+        if self._loader.is_loaded:
+            self._informer.stop()
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def changed(self, known: Model | None = None, *, timeout: float | None = None) -> Model:
+        """Wait until the settings have changed, and return them; several changes may come as one.
+
+        If the settings differ from `known`, it returns at once. So this loop misses no change, however long its
+        work takes:
+
+            limits = settings.current
+            while True:
+                limits = settings.changed(limits)
+
+        Raises `ClientClosed` if the settings are closed meanwhile.
+
+        Raises `TimeoutError` after `timeout` seconds; None waits forever.
+        """
+        if known is None:
+            # Ask the loader directly. After a fork, `current` would first catch up with the cluster, and a change that
+            # it picked up would then go unreported.
+            known = self._loader.current if self._loader.is_loaded else self.current
+        _ = self.current
+        timeout_text = f"the settings under {self._loader.prefix_text} have not changed"
+        self._informer.wait(lambda: self._loader.current != known, timeout, timeout_text, "the settings were closed")
+        return self._loader.current
+
+    def _resume(self) -> None:
+        self._informer.resume()

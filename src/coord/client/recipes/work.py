@@ -1,21 +1,31 @@
-"""A lock contender that writes the outcome of its block before it releases the lock. This module does no I/O."""
+"""A lock that records the outcome of its block when it is released. Queue claims and job runs build on it.
+
+`Work` is the contender, which also writes the success or the failure, and does no I/O. `WorkContext` tells it how the
+block ended, as `blocking_work.py` does for threads.
+"""
 
 from __future__ import annotations
 
 from contextlib import suppress
-from typing import Self
+from types import TracebackType
+from typing import Any, Self, cast
 
 from attrs import define, evolve, field
 
 from coord.client import op, requests
 from coord.client.fence import KeyFence
 from coord.client.recipes.locks.lease.deadline import LeaseDeadline, call_until_lost
+from coord.client.recipes.locks.lock.aio import Lock, LockContext
+from coord.client.recipes.locks.lock.ownership import OwnershipT
+from coord.client.recipes.locks.lock.state import Block, Held
 from coord.client.recipes.locks.lock.steps import Contender
+from coord.client.recipes.runner.aio import run
 from coord.client.requests import Request
 from coord.client.responses import TxnResponse
 from coord.client.steps import Steps, call
 from coord.client.txn import Operation
 from coord.errors import FenceLost
+from coord.loops.current import weak_task
 
 
 class TimeLimitExceeded(TimeoutError):
@@ -71,3 +81,72 @@ class Work(Contender):
 
     def _fenced(self, writes: list[Operation]) -> Request[TxnResponse]:
         return requests.txn([], writes, [], fence=self.guard)
+
+
+def end_work(block: Block[Any] | None, error: BaseException | None) -> Work | None:
+    """End a block of work that raised `error`, or succeeded. Return the `Work` whose outcome is now ready to record.
+
+    Return None if the work is lost, which leaves nothing to record. Call this in the block's own task or thread,
+    because describing an exception runs the program's code.
+    """
+    held: Held | None = None if block is None else block.held
+    if held is None or held.is_lost:
+        return None
+    held._leave_block(error)  # recording the outcome deletes the key of an item
+    work = cast("Work", held._contender)
+    work.note_outcome(error)
+    return work
+
+
+class HeldWork(Lock):
+    """A claimed queue item or a job run. If it exceeds its time limit, it counts as lost, and as a failed attempt."""
+
+    _limit: tuple[float, float] | None = None
+    """The time limit as (deadline on the event loop's clock, allowed seconds), or None if there is no limit."""
+    _is_overdue = False
+    """True once a supervisor has seen the work exceed its time limit, even if it was already lost for another
+    reason."""
+    _has_finished = False
+    """True if the work itself has finished and only cleanup remains, to which the time limit does not apply."""
+
+    @property
+    def _is_over(self) -> bool:
+        # Check the time limit on every access. Work that has blocked the event loop could otherwise still write with
+        # its fence, before the timer task gets to run.
+        limit = None if self._has_finished else self._limit
+        if not super()._is_over and limit and self._session.driver.now() >= limit[0]:
+            error = TimeLimitExceeded(limit[1])
+            cast("Work", self._contender).note_outcome(error)
+            self._why_lost = str(error)
+        return bool(self._why_lost)
+
+    def _set_limit(self, limit: tuple[float, float] | None) -> None:
+        self._limit = limit
+
+    def _mark_overdue(self) -> None:
+        self._is_overdue = True
+        self.end("the work exceeded its time limit")
+
+    def _mark_finished(self) -> None:
+        self._has_finished = True
+
+
+class WorkContext(LockContext[OwnershipT]):
+    """Holds a queue item or a job run during an `async with` block, and records the block's outcome.
+
+    The block exits without an exception only if the cluster has recorded the success.
+    """
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> bool | None:
+        block = self._block_of(weak_task(self._driver.loop.task()), None)
+        try:
+            # Only a success is written here. A failure is written by the release, which is shielded, so that a
+            # cancellation cannot replace the work's exception.
+            if (work := end_work(block, error)) is not None and error is None:
+                await run(self._driver, work.record())
+        except BaseException as raised:
+            await super().__aexit__(type(raised), raised, raised.__traceback__)
+            raise
+        return await super().__aexit__(kind, error, trace)

@@ -26,6 +26,7 @@ from coord.client.core.retry import attempt_timeout_s
 from coord.client.driver import Driver
 from coord.client.fence import Guard
 from coord.client.sync import threads
+from coord.client.sync.threads import POLL_S
 from coord.errors import ClientClosed, ClosedBeforeAnswer
 from coord.loops.current import current_loop, from_any_thread, serving
 from coord.loops.on_threads.loop import loop_of
@@ -35,10 +36,6 @@ from coord.protocol.client_protocol import milliseconds
 from coord.system.running_threads import await_threads
 
 Outcome = TypeVar("Outcome")
-POLL_S: Final = 1.0
-"""How often a blocked thread wakes up to run pending signal handlers.
-
-A signal that arrives just before a wait begins does not interrupt that wait."""
 CLOSE_S: Final = 1.0
 """How long `close` waits for the client's thread, beyond the time for revoking leases."""
 _CLOSED: Final = "the client is closed"

@@ -17,6 +17,10 @@ from typing import Any, Final, cast
 
 from coord.system import forks, real_time
 
+POLL_S: Final = 1.0
+"""How often a blocked thread wakes up to run pending signal handlers.
+
+A signal that arrives just before a wait begins does not interrupt that wait."""
 _context: ContextVar[object] = ContextVar("context")
 _START_S_MAX: Final = 5.0
 _starting: set[threading.Thread] = set()

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import suppress
-from random import Random
 from typing import Final
 
 import trio
@@ -17,7 +16,7 @@ from dns.rcode import Rcode
 from coord.client.client import Client
 from coord.client.core.retry import is_at_limit, is_outage
 from coord.client.recipes.cache.contents import RELIST_PAUSE_S, CacheState
-from coord.client.recipes.discovery import ServiceView
+from coord.client.recipes.discovery import InstanceList
 from coord.client.recipes.registration.instances import decode_instance
 from coord.errors import CoordError, PermissionDenied
 from coord.tools.services.dns_records import Records, ServiceRecords
@@ -40,7 +39,7 @@ class _Entry:
 
     def __init__(
         self,
-        view: ServiceView,
+        view: InstanceList,
         nursery: trio.Nursery,
         ttl_s: int,
         report: Callable[[str], None],
@@ -61,13 +60,13 @@ class _Entry:
 
     def update(self, state: CacheState) -> None:
         """Update the service's instances from `state`, the copy of its keys."""
-        for address, instance in self.view._update(state).items():
+        for address, instance in self.view.update(state).items():
             if instance is None:
                 self._records.discard(address)
             else:
                 self._records.add(address)
         self.hosts.follow(self._records.host_names)
-        self.failure = None if len(self.view) else Rcode.NXDOMAIN
+        self.failure = None if self.view.instances else Rcode.NXDOMAIN
         self._settle_if_resolved()
         if not self.settled.is_set():
             self._nursery.start_soon(self._settle_without_hosts)
@@ -163,7 +162,7 @@ class Catalog:
                 self._waiters -= 1
 
     def _add(self, name: bytes) -> _Entry:
-        view = ServiceView(self._prefix + name, Random(), trio.current_time)
+        view = InstanceList(self._prefix + name)
         entry = _Entry(view, self._nursery, self._ttl_s, self._report, self._retries)
         if len(self._entries) >= SERVICES_MAX:
             # Prefer to evict an entry without instances. Queries for made-up names must not evict the real services,
@@ -201,7 +200,7 @@ class Catalog:
         # This does not use `client.discover`, which would keep serving a service after the permission to read it is
         # revoked.
         state = CacheState()
-        prefix = entry.view._prefix
+        prefix = entry.view.prefix
         state.replace(await self._client.range_response(prefix, prefix=True))
         # Serve the instances that were just read right away, in case one of the user's limits rejects the watch.
         entry.update(state)
@@ -220,7 +219,7 @@ class Catalog:
         await trio.sleep(SLOW_S)
         if entry.failure is Rcode.SERVFAIL:
             with suppress(CoordError):
-                prefix = entry.view._prefix
+                prefix = entry.view.prefix
                 found = await self._client.range_response(prefix, prefix=True, serializable=True)
                 if any(decode_instance(prefix, kv) for kv in found.kvs) and entry.failure is Rcode.SERVFAIL:
                     entry.update(CacheState({kv.key: kv for kv in found.kvs}))

@@ -3,11 +3,9 @@
 from __future__ import annotations
 
 import re
-import time
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from pathlib import Path
-from random import Random
 from traceback import walk_tb
 from typing import Any, Final
 
@@ -20,7 +18,7 @@ from jinja2.sandbox import SandboxedEnvironment
 from jinja2.visitor import NodeTransformer
 
 from coord.client.recipes.cache.contents import CacheState
-from coord.client.recipes.discovery import ServiceView
+from coord.client.recipes.discovery import InstanceList
 from coord.errors import CoordError
 from coord.limits import MIB
 from coord.tools.errors import CommandError, file_errors
@@ -261,10 +259,10 @@ def _keys(read: Read, prefix: str) -> dict[str, str]:
 
 
 def _service(read: Read, left_out: list[str], name: str) -> list[Upstream]:
-    view = ServiceView(str(name), Random(), time.monotonic)
-    view._update(CacheState({kv.key: kv for kv in read(view._prefix, True)}))
+    view = InstanceList(str(name))
+    view.update(CacheState({kv.key: kv for kv in read(view.prefix, True)}))
     found = []
-    for one in view:
+    for one in view.instances:
         if _PLAIN_ADDRESS.fullmatch(one.address):
             metadata = marked(_on_one_line(dict(one.metadata)))
             found.append(Upstream(one.address, *split_address(one.address), metadata))

@@ -97,7 +97,7 @@ def test_threads_that_use_instances_are_counted_right() -> None:
                 assert raised == []
             # Each instance was used twice: the least used one is always picked next.
             assert set(Counter(used).values()) == {2}
-            assert not api._picker._in_use
+            assert not api._service.picker._in_use
 
 
 @pytest.mark.slow

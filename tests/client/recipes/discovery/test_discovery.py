@@ -9,8 +9,8 @@ import trio
 
 import coord
 from coord.client.recipes.cache.contents import RELIST_PAUSE_S, CacheState
+from coord.client.recipes.discovery import Discovery
 from coord.client.recipes.registration.instances import instance_key
-from coord.client.recipes.views.discovery.aio import Discovery
 from coord.client.responses import Batch, Header, RangeResponse
 from coord.errors import ClientClosed, ConnectionFailed, FailedPrecondition, NoInstance
 from coord.protocol.services import encode_document

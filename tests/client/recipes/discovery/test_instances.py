@@ -5,13 +5,14 @@ from __future__ import annotations
 from contextlib import ExitStack
 from itertools import count
 from random import Random
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
-from coord.client.recipes import discovery as state
+from coord.client.recipes import discovery
 from coord.client.recipes.cache.contents import CacheState
-from coord.client.recipes.discovery import Picker, ServiceView
+from coord.client.recipes.discovery import Picker, Service, ServiceView
 from coord.client.recipes.registration.instances import (
     Instance,
     decode_instance,
@@ -39,10 +40,11 @@ def an_instance(lease: int, address: str, created: int = 0, modified: int = 0, *
 class View(ServiceView):
     def __init__(self) -> None:
         self.now = 10.0
-        super().__init__("api", Random(1), lambda: self.now)
+        super().__init__(Service("api", Random(1), lambda: self.now), "")
+        self.show()
 
     def show(self, *kvs: KeyValue) -> bool:
-        return bool(self._update(CacheState({kv.key: kv for kv in kvs})))
+        return self._service.follow(SimpleNamespace(state=CacheState({kv.key: kv for kv in kvs}), is_live=True))
 
     @property
     def addresses(self) -> list[str]:
@@ -191,13 +193,13 @@ def test_where_filters_the_instances_and_no_match_is_a_clear_error() -> None:
     with pytest.raises(NoInstance, match="no instance of api matches: 2 are registered"):
         view.use(where=lambda instance: False)
     view.show()
-    view._set_live(False)
+    view._service.mark_stale()
     view.now += 2.5
-    view._set_live(False)
+    view._service.mark_stale()
     assert (view.is_stale, view.stale_since) == (True, 10.0)
     with pytest.raises(NoInstance, match=r"at the last contact with the cluster, 2\.5 s ago"):
         view.pick()
-    view._set_live(True)
+    view.show()
     assert (view.is_stale, view.stale_since) == (False, None)
 
 
@@ -220,23 +222,25 @@ def test_the_list_follows_any_series_of_events(seed: int) -> None:
 
     for _ in range(200):
         before, version = {one.address: one for one in view}, view.version
-        changes = view._update(write(cache, *(an_event() for _ in range(random.randrange(4)))))
+        changes = view._service.update(write(cache, *(an_event() for _ in range(random.randrange(4)))))
         oldest_first = sorted(cache.kvs.values(), key=lambda kv: kv.create_revision)
         after = {one.address: one for kv in oldest_first if (one := decode_instance(b"api/instance/", kv))}
         assert [(one, one.key) for one in view] == [(after[address], after[address].key) for address in sorted(after)]
         assert changes == {key: after.get(key) for key in before | after if before.get(key) != after.get(key)}
         assert view.version == version + bool(changes)
-        assert view._by_address.keys() == after.keys()
+        assert view._service._by_address.keys() == after.keys()
 
 
 def test_a_change_decodes_and_compares_only_its_own_instance(monkeypatch: pytest.MonkeyPatch) -> None:
     view = View()
     cache = CacheState({kv.key: kv for kv in (an_instance(lease, f"host-{lease}") for lease in range(1, 100))})
-    view._update(cache)
+    view._service.update(cache)
     seen = []
-    monkeypatch.setattr(state, "decode_instance", lambda *given: seen.append("decoded") or decode_instance(*given))
+    monkeypatch.setattr(discovery, "decode_instance", lambda *given: seen.append("decoded") or decode_instance(*given))
     monkeypatch.setattr(Instance, "__ne__", lambda *_: seen.append("compared") or True)
-    assert list(view._update(write(cache, Event(EventType.PUT, an_instance(7, "host-7", zone="x"))))) == ["host-7"]
+    assert list(view._service.update(write(cache, Event(EventType.PUT, an_instance(7, "host-7", zone="x"))))) == [
+        "host-7"
+    ]
     assert seen == ["decoded", "compared"]
 
 

@@ -9,7 +9,7 @@ import pytest
 import trio
 
 from coord.client.client import Client
-from coord.client.recipes.views.settings.aio import Settings
+from coord.client.recipes.settings import Settings
 from coord.errors import ClientClosed, ConnectionFailed
 from tests.client.fake_node import FakeNode
 from tests.client.trio_fakes import a_client, a_network, run, run_until_idle

@@ -15,7 +15,7 @@ from queue import SimpleQueue
 import pytest
 
 import coord
-from coord.client.recipes.supervisor import process as program
+from coord.client.recipes.supervisor import process
 from coord.errors import LockLost
 from tests.client.recipes.blocking_rig import ManualClock, a_client, ended, in_thread, served
 from tests.client.recipes.supervisor.test_bad_handlers import AT_LIMIT, Async, generates, generates_async, idle
@@ -87,7 +87,7 @@ def test_children_have_their_own_signals_and_a_stop_of_all_uses_no_attempt(trans
 
 
 def test_stuck_threads_lose_their_items_and_fail_the_supervisor_at_their_bound(monkeypatch):
-    monkeypatch.setattr("coord.client.recipes.supervisor.timer.WIND_DOWN_S", 0.01)
+    monkeypatch.setattr("coord.client.recipes.supervisor.slots.WIND_DOWN_S", 0.01)
     monkeypatch.setattr("coord.client.recipes.supervisor.blocking.STUCK_THREADS_MAX", 1)
     monkeypatch.setattr(sys, "excepthook", sys.excepthook)  # the failure replaces it
     with served() as (_, listener), a_client(listener) as client:
@@ -112,7 +112,7 @@ def test_stuck_threads_lose_their_items_and_fail_the_supervisor_at_their_bound(m
 
 
 def test_the_bound_on_stuck_threads_counts_beside_the_slots(monkeypatch):
-    monkeypatch.setattr("coord.client.recipes.supervisor.timer.WIND_DOWN_S", 0.01)
+    monkeypatch.setattr("coord.client.recipes.supervisor.slots.WIND_DOWN_S", 0.01)
     monkeypatch.setattr("coord.client.recipes.supervisor.blocking.STUCK_THREADS_MAX", 2)
     monkeypatch.setattr(sys, "excepthook", sys.excepthook)  # the failure replaces it
     may_end = threading.Event()
@@ -134,9 +134,9 @@ HANGS_IN_AN_EXECUTOR = """
 import concurrent.futures, sys, time
 
 import coord
-from coord.client.recipes.supervisor import blocking as sync
+from coord.client.recipes.supervisor import blocking
 
-sync.STUCK_THREADS_MAX = 0
+blocking.STUCK_THREADS_MAX = 0
 executor = concurrent.futures.ThreadPoolExecutor()
 supervisor = coord.connect_sync(sys.argv[1], timeout=60).supervisor()
 supervisor.job("j", lambda run: executor.submit(time.sleep, 600).result(), every="1d", time_limit=0.01)
@@ -158,8 +158,8 @@ def test_only_a_program_that_dies_of_the_failure_has_its_exit_limited(monkeypatc
     failure = RuntimeError()
     other = RuntimeError()
     monkeypatch.setattr(sys, "excepthook", lambda _kind, error, _trace: calls.append(error))
-    monkeypatch.setattr(program, "limit_exit", lambda: calls.append("limit"))
-    program.limit_exit_if_uncaught(failure)
+    monkeypatch.setattr(process, "limit_exit", lambda: calls.append("limit"))
+    process.limit_exit_if_uncaught(failure)
     for error in (other, failure):
         sys.excepthook(RuntimeError, error, None)
     assert calls == [other, "limit", failure]

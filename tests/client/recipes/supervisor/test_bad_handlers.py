@@ -12,7 +12,7 @@ from itertools import pairwise
 import pytest
 import trio
 
-from coord.client.recipes.jobs.retries import Retries
+from coord.client.recipes.jobs.caller import Retries
 from coord.client.work_keys.queue_counts import QueueCounts
 from coord.client.work_keys.records import RunRecord
 from coord.errors import CoordError, FenceLost, LockLost, QuotaExceeded, ResourceExhausted

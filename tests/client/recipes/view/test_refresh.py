@@ -301,7 +301,7 @@ def test_a_forked_process_refreshes_the_view_of_its_parent():
                 client.put("p/a", b"1")
                 view.refresh()
                 # Look past `get`, which would wait for the view to catch up after the fork.
-                os._exit(0 if view._values == {b"p/a": b"1"} else 1)
+                os._exit(0 if view._local.values == {b"p/a": b"1"} else 1)
             finally:
                 os._exit(2)
         assert os.waitpid(child, 0)[1] == 0

@@ -11,9 +11,8 @@ import trio
 
 import coord
 from coord import ViewChange, op
-from coord.client.recipes import view as state
 from coord.client.recipes.cache.contents import CacheState
-from coord.client.recipes.views.prefix import changes
+from coord.client.recipes.view import PrefixCopy, PrefixView, Unread
 from coord.errors import ClientClosed
 from simulators.nodes.scenarios import play
 from tests.client.recipes.blocking_rig import a_client, ended, in_thread, served, wait_until
@@ -29,12 +28,12 @@ def apply(copy, change):
 
 @pytest.mark.parametrize(("count_max", "bytes_max"), [(3, 10**6), (10**6, 9)])
 def test_a_slow_reader_gets_changes_merged_by_key_in_bounded_memory(count_max, bytes_max, monkeypatch):
-    monkeypatch.setattr(changes, "_QUEUED_MAX", count_max)
-    monkeypatch.setattr(changes, "_QUEUED_BYTES_MAX", bytes_max)
+    monkeypatch.setattr("coord.client.recipes.view._QUEUED_MAX", count_max)
+    monkeypatch.setattr("coord.client.recipes.view._QUEUED_BYTES_MAX", bytes_max)
     randomness = random.Random(1)
     truth = {b"a": b"1"}
     copy = {}
-    unread = changes.Unread(dict(truth))
+    unread = Unread(dict(truth))
     for _ in range(2000):
         key = randomness.choice((b"a", b"b", b"c"))
         if (new := randomness.choice((None, b"1", b"2"))) != truth.get(key):
@@ -107,14 +106,14 @@ def test_events_that_arrive_together_stay_apart_and_wait_until_the_cache_is_live
         return SimpleNamespace(type=kind, kv=SimpleNamespace(key=b"k", value=value))
 
     cache = CacheState()
-    view = state.PrefixView("", "")
-    view._follow(cache, is_live=True)
-    unread = view._new_reader()
+    view = PrefixCopy("")
+    view.follow(SimpleNamespace(state=cache, is_live=True))
+    unread = view.new_reader()
     cache.apply(
         [SimpleNamespace(revision=revision, events=[event(value)]) for revision, value in ((2, b"1"), (3, b""))]
     )
-    assert not view._follow(cache, is_live=False)
-    assert view._follow(cache, is_live=True)
+    assert not view.follow(SimpleNamespace(state=cache, is_live=False))
+    assert view.follow(SimpleNamespace(state=cache, is_live=True))
     assert list(iter(unread.take, None)) == [(b"k", None, b"1"), (b"k", b"1", None)]
 
 
@@ -132,7 +131,7 @@ def test_a_blocking_view_yields_changes_until_it_is_left():
             wait_until(lambda: view.revision == revision)
             assert (next(stream), view["p/a"], view.is_stale) == ((b"p/a", b"1", b"2"), b"2", False)
             del stream
-            assert not view._readers
+            assert not view._local._readers
             waiting, raised = in_thread(lambda: list(view.changes()))
         ended(waiting)
         assert ([type(error) for error in raised], view.is_stale) == ([ClientClosed], True)
@@ -153,9 +152,9 @@ def test_each_iteration_and_each_copy_sees_one_revision(monkeypatch):
         assert list(items) == [(b"p/b", b"1")]
 
         # The view changes after `dict` has asked for the keys, and before it looks them up.
-        copy = state.PrefixView._copy
+        copy = PrefixView._copy
         with monkeypatch.context() as patch:
-            patch.setattr(state.PrefixView, "_copy", lambda view: (copy(view), write(op.delete("p/b")))[0])
+            patch.setattr(PrefixView, "_copy", lambda view: (copy(view), write(op.delete("p/b")))[0])
             assert dict(view) == {b"p/a": b"2", b"p/b": b"2"}
         (key,) = view.keys()
         write(op.put("p/a", b"3"))
@@ -166,16 +165,16 @@ def test_each_iteration_and_each_copy_sees_one_revision(monkeypatch):
 
 def test_a_view_iterates_in_the_order_of_its_keys():
     randomness = random.Random(1)
-    view = state.PrefixView("", "")
+    view = PrefixView("", "")
     view._is_entered = True
     truth = {}
     for _ in range(200):
         written = [(b"%d" % randomness.randrange(12), randomness.choice((None, b"", b"1"))) for _ in range(2)]
-        view._apply(written)
+        view._local._apply(written)
         truth |= written
         pairs = sorted(pair for pair in truth.items() if pair[1] is not None)
         assert list(view.items()) == list(dict(view).items()) == list(zip(view, view.values(), strict=True)) == pairs
-        assert view._order == list(view.keys())
+        assert view._local._order == list(view.keys())
 
 
 def test_the_keys_of_a_blocking_view_are_an_ordered_set():
@@ -202,8 +201,8 @@ def test_a_thread_keeps_no_copy_that_it_is_done_with(use, monkeypatch):
         return result
 
     made = []
-    copy = state.PrefixView._copy
-    monkeypatch.setattr(state.PrefixView, "_copy", tracked)
+    copy = PrefixView._copy
+    monkeypatch.setattr(PrefixView, "_copy", tracked)
     with served() as (_, listener), a_client(listener) as client:
         client.put_many({"p/a": b"", "p/b": b""})
         with client.view("p/") as view:

@@ -16,10 +16,9 @@ from coord.cli.guarded_command import Stopped, run_guarded
 from coord.cli.signals import TTL, Interrupted, interrupted_waiting, interruptible, ttl_of
 from coord.cli.stdio import show_message
 from coord.cli.waiting import holding
-from coord.client.recipes.blocking_work import BlockingWorkContext
+from coord.client.recipes.blocking_work import BlockingRun, BlockingWorkContext
 from coord.client.recipes.jobs.caller import AlreadyDone, caller_of, class_name, job_of
 from coord.client.recipes.jobs.periods import Every
-from coord.client.recipes.jobs.sync import BlockingRun
 from coord.client.recipes.session.sync import BlockingSession
 from coord.client.recipes.work import TimeLimitExceeded, Work
 from coord.tools.errors import CommandError, bad_arguments

@@ -13,7 +13,7 @@ from coord.cli.global_flags import Settings
 from coord.cli.output.printer import ServiceUpdate
 from coord.cli.signals import Interrupted, interruptible
 from coord.cli.stdio import exit_when_reader_closes, show, show_message
-from coord.client.recipes.views.discovery.sync import BlockingDiscovery
+from coord.client.recipes.discovery import BlockingDiscovery
 from coord.tools.errors import bad_arguments
 
 _POLL_S: Final = 0.2

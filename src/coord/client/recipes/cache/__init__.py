@@ -1,6 +1,6 @@
-"""A local copy of a key range, kept current by a read followed by a watch. All views build on it.
+"""A local copy of a key range, kept current by a read followed by a watch.
 
-Read `aio.py` first: `RangeCache` reads and watches the range, and `Informer` drives it from a background task.
-`state.py` holds the copy itself, `catch_up.py` waits until the copy is current, and `sync.py` has the versions for
-threads.
+Views, settings, discovery and the observer build on it. Read `range_cache.py` first, which reads and watches the range.
+`contents.py` has the copy itself. `informer.py` keeps a cache current in the background, and wakes those who wait for a
+change.
 """

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, Protocol
 
 from attrs import define, field
 
@@ -47,6 +47,11 @@ class CacheState:
         """The number of reads that have replaced the pairs, and the revision."""
         return Position(self._reads, self.revision)
 
+    @property
+    def was_read(self) -> bool:
+        """True once a read of the range has succeeded. Until then, an empty `kvs` does not mean an empty range."""
+        return self.cluster_id != 0
+
     def take_written(self) -> list[tuple[bytes, bytes | None]]:
         """Return each key that an event has written since the last call, with its value, or None for a delete."""
         written = self._written or []
@@ -80,3 +85,19 @@ class CacheState:
                 if self._written is not None:
                     self._written.append((event.kv.key, event.kv.value if event.type is EventType.PUT else None))
             self.revision = batch.revision
+
+
+class CachedRange(Protocol):
+    """What a view reads from the cache of either client."""
+
+    @property
+    def kvs(self) -> dict[bytes, KeyValue]:
+        """The cached key-value pairs, by key."""
+
+    @property
+    def state(self) -> CacheState:
+        """The cached key-value pairs, together with the revision that they reflect."""
+
+    @property
+    def is_live(self) -> bool:
+        """True while the watch is connected, so that changes arrive as they happen."""

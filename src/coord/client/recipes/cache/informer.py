@@ -1,125 +1,94 @@
-"""Keeps a copy of a key range current by list and watch, for threads."""
+"""Keeps a cached prefix current in the background, and wakes those who wait for a change."""
 
 from __future__ import annotations
 
-import math
 import threading
 from collections.abc import Callable
 from contextlib import suppress
-from functools import partial
-from typing import Self
+from typing import TYPE_CHECKING
 
 from coord.client.clock import ends_at
 from coord.client.driver import Driver
-from coord.client.recipes.cache.catch_up import CLOSED, not_caught_up
-from coord.client.recipes.cache.contents import CATCH_UP_S, CacheState, Position
-from coord.client.recipes.cache.range_cache import RangeCache
-from coord.client.responses import Header
+from coord.client.recipes.cache.contents import CATCH_UP_S, CachedRange, Position
+from coord.client.recipes.cache.range_cache import CLOSED, BlockingRangeCache, RangeCache, not_caught_up
 from coord.client.sync import threads
-from coord.client.sync.driver import BlockingDriver
-from coord.client.sync.portal import POLL_S
+from coord.client.sync.threads import POLL_S
 from coord.errors import ClientClosed
+from coord.loops.loop import Nursery
 from coord.system import forks, real_time
-from coord.types import KeyValue, prefix_end
+from coord.types import prefix_end
+
+if TYPE_CHECKING:
+    from coord.client.sync.driver import BlockingDriver
 
 
-class BlockingRangeCache:
-    """The blocking form of a `RangeCache`: a local copy of a key range.
+class Informer:
+    """Keeps a `RangeCache` of a prefix current in a background task, and wakes tasks that wait for a change.
 
-    The copy changes only during a call of `next` or `poll`, except that `poll` may leave a read running, which replaces
-    `kvs` with a new dict. Only one thread at a time may make those calls.
+    `refresh` is called with `cache` after each update. It rebuilds the owner's view, and returns whether that has
+    changed. `on_stop` is called when the background task ends.
     """
 
-    def __init__(self, driver: BlockingDriver, start: bytes, end: bytes, timeout: float | None) -> None:
-        self._driver = driver
-        self._state = CacheState()
-        self._new_cache = partial(RangeCache, start=start, end=end, timeout=timeout, state=self._state)
-        self._inner: RangeCache | None = None
+    def __init__(
+        self,
+        driver: Driver,
+        nursery: Nursery,
+        prefix: bytes,
+        timeout: float | None,
+        refresh: Callable[[CachedRange], bool],
+        on_stop: Callable[[], object] = lambda: None,
+    ) -> None:
+        self.cache = RangeCache(driver, prefix or b"\0", prefix_end(prefix), timeout)
+        self._loop = driver.loop
+        self._nursery = nursery
+        self._refresh = refresh
+        self._on_stop = on_stop
+        self._scope = self._loop.scope()
+        self._stopped = self._loop.event()
+        self._changed = self._loop.event()
 
-    def __enter__(self) -> Self:
+    def start(self) -> None:
+        """Start the background task. The caller must already have entered `cache`, and the task exits it at its end."""
+        self._scope = self._loop.scope()
+        self._stopped = self._loop.event()
+        self._notify()
+        self._nursery.start_soon(self._run)
+
+    async def stop(self) -> None:
+        """Cancel the background task, and wait until it has ended, even if the caller is cancelled."""
+        self._scope.cancel()
+        with self._loop.scope(shield=True):
+            await self._stopped.wait()
+
+    @property
+    def is_stopped(self) -> bool:
+        """True once the background task has ended."""
+        return self._stopped.is_set()
+
+    async def wait(self, is_changed: Callable[[], bool], closed_text: str) -> None:
+        """Wait until `is_changed` returns True. Raises `ClientClosed` if the background task ends first."""
+        await self._loop.checkpoint()
+        while not is_changed():
+            if self._stopped.is_set():
+                raise ClientClosed(closed_text)
+            await self._changed.wait()
+
+    async def _run(self) -> None:
         try:
-            self._driver.run(lambda driver: self._on(driver).__aenter__())
-        except BaseException:
-            self.__exit__()
-            raise
-        return self
+            with self._scope, suppress(ClientClosed):
+                while True:
+                    await self.cache.next()
+                    if self._refresh(self.cache):
+                        self._notify()
+        finally:
+            self._on_stop()
+            await self.cache.__aexit__()
+            self._stopped.set()
+            self._notify()
 
-    def __exit__(self, *_: object) -> None:
-        # A forked child that has not used the client has nothing to close, and `_own` would start the client.
-        if self._driver._started_portal is not None and (inner := self._own()) is not None:
-            self._driver.post(inner.close)
-
-    def _own(self) -> RangeCache | None:
-        """Return the underlying `RangeCache`, or None if there is none or it was inherited through a fork.
-
-        S21: a child process cannot use its parent's watch, and has to read the range again.
-        """
-        inner = self._inner
-        return inner if inner is not None and inner._driver.core is self._driver.portal.core else None
-
-    def _on(self, driver: Driver) -> RangeCache:
-        if self._inner is None or self._inner._driver is not driver:
-            self._inner = self._new_cache(driver)
-        return self._inner
-
-    @property
-    def kvs(self) -> dict[bytes, KeyValue]:
-        """The cached key-value pairs, by key."""
-        return self._state.kvs
-
-    @property
-    def state(self) -> CacheState:
-        """The cached key-value pairs, together with the revision that they reflect."""
-        return self._state
-
-    @property
-    def was_read(self) -> bool:
-        """True once a read of the range has succeeded.
-
-        Until then, an empty `kvs` does not mean that the range is empty.
-        """
-        return self._state.cluster_id != 0
-
-    @property
-    def is_live(self) -> bool:
-        """True while the watch is connected, so that changes arrive as they happen."""
-        return (inner := self._own()) is not None and inner.is_live
-
-    @property
-    def header(self) -> Header:
-        """A response header with the revision of the cached pairs, and the ids of the cluster and the watched node."""
-        watch = self._inner and self._inner._watch
-        node = (watch and watch.header()) or Header(self._state.cluster_id, 0, self._state.revision, 0)
-        return Header(node.cluster_id, node.member_id, self._state.revision, node.raft_term)
-
-    def next(self, timeout: float, idle: threading.Lock | None = None) -> None:
-        """Wait up to `timeout` seconds until the cached pairs or `is_live` may have changed. Raises `ClientClosed`.
-
-        If the range must be read again, that read is limited only by its own timeout. With a short `timeout`, a large
-        read might never finish (S45). `Portal.run` explains `idle`.
-        """
-
-        async def wait(driver: Driver) -> None:
-            cache = self._on(driver)
-            with driver.loop.scope(deadline=math.inf if cache._watch is None else driver.now() + timeout):
-                await cache.next()
-
-        self._driver.run(wait, idle=idle)
-
-    def poll(self, timeout: float) -> None:
-        """Apply the changes that have arrived, or wait up to `timeout` seconds for some. Raises `ClientClosed`.
-
-        Unlike `next`, this always returns in time. If the range must be read again, that goes on in the background.
-        """
-
-        async def wait(driver: Driver) -> None:
-            cache = self._on(driver)
-            portal = self._driver._started_portal
-            with driver.loop.within(timeout):
-                # A destructor's call runs on an event loop of its own, which has no background tasks.
-                await (cache.next_in(portal.nursery) if portal and portal.driver is driver else cache.next())
-
-        self._driver.run(wait)
+    def _notify(self) -> None:
+        self._changed.set()
+        self._changed = self._loop.event()
 
 
 class BlockingInformer:
@@ -136,7 +105,7 @@ class BlockingInformer:
         prefix: bytes,
         timeout: float | None,
         name: str,
-        refresh: Callable[[], bool],
+        refresh: Callable[[CachedRange], bool],
         on_stop: Callable[[], object] = lambda: None,
     ) -> None:
         self.cache = BlockingRangeCache(driver, prefix or b"\0", prefix_end(prefix), timeout)
@@ -233,7 +202,7 @@ class BlockingInformer:
         self.cache.__exit__()
 
     def _refresh_unless_stopped(self) -> bool:
-        return not self._is_stopped and self._refresh()
+        return not self._is_stopped and self._refresh(self.cache)
 
     def _run(self, idle: threading.Lock) -> None:
         with self.lock:

@@ -1,23 +1,34 @@
-"""Keeps a copy of a key range current by list and watch, on an event loop."""
+"""Keeps a copy of a key range current by list and watch, for tasks and for threads."""
 
 from __future__ import annotations
 
-from collections.abc import Callable
+import math
+import threading
 from contextlib import suppress
-from typing import Self
+from functools import partial
+from typing import TYPE_CHECKING, Final, NamedTuple, Self
 
-from coord.client.core.retry import is_refusal
+from coord.client.core.retry import is_at_limit, is_refusal
 from coord.client.core.watch_state import WatchState
 from coord.client.driver import Driver
 from coord.client.log import LOG, show
 from coord.client.methods import Methods
-from coord.client.recipes.cache.catch_up import CatchUp
-from coord.client.recipes.cache.contents import RELIST_PAUSE_S, CacheState
+from coord.client.recipes.cache.contents import RELIST_PAUSE_S, CacheState, Position
 from coord.client.recipes.outages import PAUSE_S, LimitWait, polling_at_limit
+from coord.client.responses import Header
 from coord.client.watch import Watch
-from coord.errors import ClientClosed, ResourceExhausted
+from coord.errors import ClientClosed, CoordError, DeadlineExceeded, ResourceExhausted, compacted
 from coord.loops.loop import Event, Nursery, Scope
-from coord.types import KeyValue, prefix_end
+from coord.types import FIRST_REVISION, KeyValue
+
+if TYPE_CHECKING:
+    from coord.client.sync.driver import BlockingDriver
+
+
+CLOSED: Final = "the view was closed"
+_PAUSE_S_MIN: Final = 0.005
+"""The first pause before a lagging member is asked for progress again. Each further pause is twice as long."""
+_PAUSE_S_MAX: Final = 0.25
 
 
 class RangeCache:
@@ -77,14 +88,6 @@ class RangeCache:
     def state(self) -> CacheState:
         """The cached key-value pairs, together with the revision that they reflect."""
         return self._state
-
-    @property
-    def was_read(self) -> bool:
-        """True once a read of the range has succeeded.
-
-        Until then, an empty `kvs` does not mean that the range is empty.
-        """
-        return self._state.cluster_id != 0
 
     @property
     def is_live(self) -> bool:
@@ -181,70 +184,233 @@ class RangeCache:
             self._watch = None
 
 
-class Informer:
-    """Keeps a `RangeCache` of a prefix current in a background task, and wakes tasks that wait for a change.
+class History(NamedTuple):
+    """Identifies one sequence of revisions. After a restore or a rollback, revisions mean other writes (S38, S57)."""
 
-    `refresh` is called after each update of `cache`. It rebuilds the owner's view, and returns whether that has
-    changed. `on_stop` is called when the background task ends.
+    cluster_id: int
+    rollbacks: int
+
+
+def not_caught_up(timeout: float) -> DeadlineExceeded:
+    """Return the error for a view that is still behind a cluster that has answered."""
+    return DeadlineExceeded(f"the view has not caught up with the cluster within {timeout:g} s")
+
+
+class CatchUp:
+    """The tasks that wait for one `RangeCache` to include every finished write, for `view.refresh`.
+
+    A linearizable read gives the cluster's revision, and the cache has to reach it. If no cached key was written at
+    that revision, no event says so. The watch is therefore asked for progress, which arrives behind the events that it
+    covers (S30). A cache without a watch gets there by its next read.
+
+    The waiting tasks never change the cached pairs. The task that calls `RangeCache.next` does that, and reports here.
     """
 
-    def __init__(
-        self,
-        driver: Driver,
-        nursery: Nursery,
-        prefix: bytes,
-        timeout: float | None,
-        refresh: Callable[[], bool],
-        on_stop: Callable[[], object] = lambda: None,
-    ) -> None:
-        self.cache = RangeCache(driver, prefix or b"\0", prefix_end(prefix), timeout)
-        self._loop = driver.loop
-        self._nursery = nursery
-        self._refresh = refresh
-        self._on_stop = on_stop
-        self._scope = self._loop.scope()
-        self._stopped = self._loop.event()
-        self._changed = self._loop.event()
+    def __init__(self, driver: Driver, start: bytes, state: CacheState) -> None:
+        self._driver = driver
+        self._start = start
+        self._state = state
+        self._watch: Watch | None = None
+        self._history: History | None = None
+        """The history of the last read. It is None until this process has read the range (S21)."""
+        self._denial: Exception | None = None
+        """The error with which the cluster has last refused the permission to read the range."""
+        self._calls: set[Scope] = set()
+        self._news = driver.loop.parking_lot()
+        self._question: tuple[Scope, int] | None = None
+        """The scope of the one task that is asking for progress on behalf of all, and the revision that it needs."""
 
-    def start(self) -> None:
-        """Start the background task. The caller must already have entered `cache`, and the task exits it at its end."""
-        self._scope = self._loop.scope()
-        self._stopped = self._loop.event()
-        self._notify()
-        self._nursery.start_soon(self._run)
+    def note_read(self, header: Header) -> None:
+        """Record that the cache has read its range."""
+        self._history = self._history_of(header.cluster_id)
 
-    async def stop(self) -> None:
-        """Cancel the background task, and wait until it has ended, even if the caller is cancelled."""
-        self._scope.cancel()
-        with self._loop.scope(shield=True):
-            await self._stopped.wait()
+    def note_denial(self, error: Exception) -> None:
+        """Fail the waiting tasks, because the cluster refuses to let the cache read its range."""
+        self._denial = error
+        self._news.unpark_all()
+
+    def note_news(self, watch: Watch | None) -> None:
+        """Wake the waiting tasks, because the cached pairs or the cache's `watch` may have changed."""
+        self._watch = watch
+        if self._question is not None:
+            scope, revision = self._question
+            if self._state.revision >= revision or watch is None or not watch.is_live:
+                scope.cancel()
+        self._news.unpark_all()
+
+    def close(self) -> None:
+        """End all waits with `ClientClosed`."""
+        for scope in tuple(self._calls):
+            scope.cancel()
+
+    async def wait(self, timeout: float, deadline: float) -> Position:
+        """Wait until the cache includes every write that has finished by now, and return its position then.
+
+        Raises the errors of a read with this `timeout`, and `DeadlineExceeded` if the cache is behind at `deadline`.
+        """
+        loop = self._driver.loop
+        with loop.scope() as call:
+            self._calls.add(call)
+            try:
+                # Read a single key, because a node has to walk a whole range even to count its keys.
+                found = await Methods(self._driver).range_response(self._start, count_only=True, timeout=timeout)
+                with loop.scope(deadline=deadline):
+                    await self._reach(self._history_of(found.header.cluster_id), found.header.revision)
+                    return self._state.position
+                raise not_caught_up(timeout)
+            finally:
+                self._calls.discard(call)
+        raise ClientClosed(CLOSED)
+
+    async def _reach(self, history: History, revision: int) -> None:
+        earlier_denial = self._denial
+        pause_s = _PAUSE_S_MIN
+        while not self._includes(history, revision):
+            if self._denial is not None and self._denial is not earlier_denial:
+                raise self._denial
+            watch = self._watch
+            if watch is not None and self._is_stuck(watch):
+                # End the watch as a compaction would, so that the cache reads its range again.
+                watch.close(compacted(FIRST_REVISION))
+                self._watch = None
+            elif watch is not None and not watch.is_live:
+                # Nothing reports that a node has refused to resume the watch, so look again after a while.
+                with self._driver.loop.within(_PAUSE_S_MAX):
+                    await self._news.park()
+            elif watch is None or self._question is not None or _has_brought(watch, revision):
+                await self._news.park()
+            else:
+                await self._ask(watch, revision, pause_s)
+                pause_s = min(2 * pause_s, _PAUSE_S_MAX)
+
+    def _history_of(self, cluster_id: int) -> History:
+        return History(cluster_id, self._driver.core.watches.rollbacks)
+
+    def _is_of_current_history(self) -> bool:
+        return self._history == self._history_of(self._driver.core.cluster_id)
+
+    def _includes(self, history: History, revision: int) -> bool:
+        if self._history == history:
+            return self._state.revision >= revision
+        # Revisions of two histories cannot be compared. But if the cache has the current history, that one began after
+        # the caller had read `revision`, so the cache's read is the later of the two.
+        return self._is_of_current_history()
+
+    def _is_stuck(self, watch: Watch) -> bool:
+        """Return whether the watch follows a lost history, or a per-user limit keeps it from resuming (S53)."""
+        return not self._is_of_current_history() or (watch._refusal is not None and is_at_limit(watch._refusal))
+
+    async def _ask(self, watch: Watch, revision: int, pause_s: float) -> None:
+        """Ask the watch for progress, and then pause. `note_news` ends both early if they have become pointless."""
+        loop = self._driver.loop
+        try:
+            with loop.scope() as scope:
+                self._question = scope, revision
+                try:
+                    await watch.request_progress()
+                except ClientClosed:
+                    raise
+                except CoordError:
+                    # The caller asks again while it has time, and the cache replaces a watch that has ended.
+                    pause_s = _PAUSE_S_MAX
+                await loop.sleep(pause_s)
+        finally:
+            # Let another task take over, also if this one was cancelled or has timed out.
+            self._question = None
+            self._news.unpark_all()
+
+
+def _has_brought(watch: Watch, revision: int) -> bool:
+    """Return whether the watch has received `revision`, so that the cache only has to apply it."""
+    return bool(watch.arrived) and watch.arrived[-1].revision >= revision
+
+
+class BlockingRangeCache:
+    """The blocking form of a `RangeCache`: a local copy of a key range.
+
+    The copy changes only during a call of `next` or `poll`, except that `poll` may leave a read running, which replaces
+    `kvs` with a new dict. Only one thread at a time may make those calls.
+    """
+
+    def __init__(self, driver: BlockingDriver, start: bytes, end: bytes, timeout: float | None) -> None:
+        self._driver = driver
+        self._state = CacheState()
+        self._new_cache = partial(RangeCache, start=start, end=end, timeout=timeout, state=self._state)
+        self._inner: RangeCache | None = None
+
+    def __enter__(self) -> Self:
+        try:
+            self._driver.run(lambda driver: self._on(driver).__aenter__())
+        except BaseException:
+            self.__exit__()
+            raise
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        # A forked child that has not used the client has nothing to close, and `_own` would start the client.
+        if self._driver._started_portal is not None and (inner := self._own()) is not None:
+            self._driver.post(inner.close)
+
+    def _own(self) -> RangeCache | None:
+        """Return the underlying `RangeCache`, or None if there is none or it was inherited through a fork.
+
+        S21: a child process cannot use its parent's watch, and has to read the range again.
+        """
+        inner = self._inner
+        return inner if inner is not None and inner._driver.core is self._driver.portal.core else None
+
+    def _on(self, driver: Driver) -> RangeCache:
+        if self._inner is None or self._inner._driver is not driver:
+            self._inner = self._new_cache(driver)
+        return self._inner
 
     @property
-    def is_stopped(self) -> bool:
-        """True once the background task has ended."""
-        return self._stopped.is_set()
+    def kvs(self) -> dict[bytes, KeyValue]:
+        """The cached key-value pairs, by key."""
+        return self._state.kvs
 
-    async def wait(self, is_changed: Callable[[], bool], closed_text: str) -> None:
-        """Wait until `is_changed` returns True. Raises `ClientClosed` if the background task ends first."""
-        await self._loop.checkpoint()
-        while not is_changed():
-            if self._stopped.is_set():
-                raise ClientClosed(closed_text)
-            await self._changed.wait()
+    @property
+    def state(self) -> CacheState:
+        """The cached key-value pairs, together with the revision that they reflect."""
+        return self._state
 
-    async def _run(self) -> None:
-        try:
-            with self._scope, suppress(ClientClosed):
-                while True:
-                    await self.cache.next()
-                    if self._refresh():
-                        self._notify()
-        finally:
-            self._on_stop()
-            await self.cache.__aexit__()
-            self._stopped.set()
-            self._notify()
+    @property
+    def is_live(self) -> bool:
+        """True while the watch is connected, so that changes arrive as they happen."""
+        return (inner := self._own()) is not None and inner.is_live
 
-    def _notify(self) -> None:
-        self._changed.set()
-        self._changed = self._loop.event()
+    @property
+    def header(self) -> Header:
+        """A response header with the revision of the cached pairs, and the ids of the cluster and the watched node."""
+        watch = self._inner and self._inner._watch
+        node = (watch and watch.header()) or Header(self._state.cluster_id, 0, self._state.revision, 0)
+        return Header(node.cluster_id, node.member_id, self._state.revision, node.raft_term)
+
+    def next(self, timeout: float, idle: threading.Lock | None = None) -> None:
+        """Wait up to `timeout` seconds until the cached pairs or `is_live` may have changed. Raises `ClientClosed`.
+
+        If the range must be read again, that read is limited only by its own timeout. With a short `timeout`, a large
+        read might never finish (S45). `Portal.run` explains `idle`.
+        """
+
+        async def wait(driver: Driver) -> None:
+            cache = self._on(driver)
+            with driver.loop.scope(deadline=math.inf if cache._watch is None else driver.now() + timeout):
+                await cache.next()
+
+        self._driver.run(wait, idle=idle)
+
+    def poll(self, timeout: float) -> None:
+        """Apply the changes that have arrived, or wait up to `timeout` seconds for some. Raises `ClientClosed`.
+
+        Unlike `next`, this always returns in time. If the range must be read again, that goes on in the background.
+        """
+
+        async def wait(driver: Driver) -> None:
+            cache = self._on(driver)
+            portal = self._driver._started_portal
+            with driver.loop.within(timeout):
+                # A destructor's call runs on an event loop of its own, which has no background tasks.
+                await (cache.next_in(portal.nursery) if portal and portal.driver is driver else cache.next())
+
+        self._driver.run(wait)

@@ -3,13 +3,13 @@
 Each period or id has a key, called its mark, which holds the record of the last run for it. A caller takes the job's
 lock, reads the mark, and runs the work unless the mark shows a success. A mark only ever stands for its own period, and
 never for earlier ones, so a run under a wrong date does not suppress other periods. Old marks are pruned, and
-`forgotten.py` remembers enough about them to refuse a caller that is that late.
+`marks.py` remembers enough about them to refuse a caller that is that late.
 """
 
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from datetime import timedelta
 from functools import partial
@@ -23,12 +23,9 @@ from coord.client.admin import locks, overview
 from coord.client.clock import Clock
 from coord.client.connection.name import client_name
 from coord.client.core.retry import is_outage
-from coord.client.recipes.jobs import clocks as restores
-from coord.client.recipes.jobs import marks as forgotten
-from coord.client.recipes.jobs import period_marks, versions
-from coord.client.recipes.jobs.clock_skew import Skew, skew_of
+from coord.client.recipes.jobs import clocks, marks, versions
+from coord.client.recipes.jobs.clocks import Skew, skew_of
 from coord.client.recipes.jobs.periods import Cron, Schedule, firing_at, schedule_of, start_of
-from coord.client.recipes.jobs.retries import Retries
 from coord.client.recipes.jobs.run import Completion
 from coord.client.recipes.jobs.versions import ON_TIME_S, Versions
 from coord.client.recipes.jobs.zones import Zone, have_same_offsets, host_zone, zone_of
@@ -37,11 +34,11 @@ from coord.client.recipes.outages import WAIT_LOG
 from coord.client.recipes.work import Work
 from coord.client.requests import Request
 from coord.client.responses import RangeResponse, ranges_of
-from coord.client.steps import Answer, Pause, Steps
-from coord.client.txn import Key, Operation, mod_revision
+from coord.client.steps import Answer, Pause, Steps, call
+from coord.client.txn import Key, Operation, create_revision, mod_revision
 from coord.client.work_keys import catalog, records
 from coord.client.work_keys.records import FAILED, RUNNING, SUCCEEDED, Due, RunRecord, checked_name
-from coord.errors import CoordError, FenceLost, PermissionDenied, ResourceExhausted, RunFailed
+from coord.errors import CoordError, FenceLost, OutOfRange, PermissionDenied, ResourceExhausted, RunFailed
 from coord.protocol.locks import LockKind
 from coord.types import KeyValue, SortOrder, SortTarget
 
@@ -61,6 +58,7 @@ _WAIT_S_MIN: Final = 20
 a holder that has died."""
 _WAIT_S_FOR_ID: Final = 24 * 3600
 _SKEW_AGE_S_MAX: Final = 5
+_RETRY_PAUSE_S_MAX: Final = 600.0
 _BUSY_PAUSE_S: Final = 0.2
 _WARNINGS_KEPT: Final = 256
 _WARNED: Final[WeakKeyDictionary[LeaseDeadline, deque[str]]] = WeakKeyDictionary()
@@ -73,6 +71,38 @@ class AlreadyDone(Exception):
 
     The period or id has already succeeded, is left to another schedule of the job, or is not due for a retry yet.
     """
+
+
+@define(eq=False)
+class Retries:
+    """The retry backoff of one job in one supervisor.
+
+    S50: the backoff is derived from the run records in the cluster, not from a local counter. So it also grows if each
+    run kills its process, or if many supervisors take turns.
+    """
+
+    _fence: int = 0
+    _ended_s: float = 0.0
+    """The latest time, on this host's clock, at which the job's last unsuccessful run can have ended. The backoff
+    counts from this time. `_fence` is that run's fencing token, which identifies it."""
+
+    def due_at_s(self, runs: Sequence[RunRecord], now_s: float) -> float:
+        """Return the Unix time from which the job may be retried.
+
+        `runs` are the runs of the current period that have ended, the newest first.
+        """
+        if len(runs) < 2:
+            # The first retry of a failed job has no backoff, so that a takeover after a crash or a deploy is fast.
+            return 0.0
+        last = runs[0]
+        if last.fence != self._fence:
+            self._fence = last.fence
+            # A run that lost its lock has no recorded end, so its backoff starts now.
+            self._ended_s = (last.began_ms + last.took_ms) / 1000 if last.status == FAILED else now_s
+        # A wrong clock may have recorded the end of the failed run in the future. Cap it at the current time, so that
+        # it does not lengthen the backoff.
+        self._ended_s = min(self._ended_s, now_s)
+        return self._ended_s + min(2.0 ** (len(runs) - 1), _RETRY_PAUSE_S_MAX)
 
 
 @define(eq=False)
@@ -322,7 +352,7 @@ class Caller(Work):
         firing_s = start_of(self.job.id, schedule.zone)
         before = schedule.period_at(firing_s - 1)
         (mark,) = yield from self._read([op.get(self.job.marks + before.encode())], tries_once)
-        if records.decode(mark.kvs) and period_marks.is_by_older_release(mark.kvs[0], firing_s):
+        if records.decode(mark.kvs) and marks.is_by_older_release(mark.kvs[0], firing_s):
             self._versions = self._versions.with_older(schedule, firing_s)
 
     def _check_due(self, skew: Skew, tries_once: bool) -> Steps[int]:
@@ -352,13 +382,15 @@ class Caller(Work):
         The caller must hold the job's lock. A restore after this check then ends the session, and cannot go unnoticed.
         """
         job = self.job
-        key = self.job.prefix + restores.KEY
+        key = self.job.prefix + clocks.RESTORED
         of_leader = yield from self._ask(tries_once, locks.locks(job.prefix))
         now_s = job.unix_time()
         if not of_leader.restored_ms:
             return
         (noted,) = yield from self._read([op.get(key)], tries_once)
-        until_s, correction = restores.unknown_until(of_leader, restores.decode(noted.kvs), schedule, now_s, skew)
+        until_s, correction = clocks.unknown_until(
+            of_leader, clocks.decode_correction(noted.kvs), schedule, now_s, skew
+        )
         if correction is not None:
             yield from self._ask(tries_once, requests.txn([], [op.put(key, correction.encode())], [], fence=self.guard))
         firing_s = start_of(job.id, schedule.zone)
@@ -423,13 +455,13 @@ class Caller(Work):
             if (theirs_s := own.counterpart(firing_s, other, is_supervised=job.is_supervised)) is None:
                 continue
             period = other.schedule.period_at(theirs_s)
-            gets = [op.get(job.marks + period.encode()), op.get(job.prefix + forgotten.PERIODS)]
+            gets = [op.get(job.marks + period.encode()), op.get(job.prefix + marks.FORGOTTEN_PERIODS)]
             mark, spans = yield from self._read(gets, tries_once)
             if last := _run_of_other(mark.kvs, schedule):
                 if self._has_succeeded(last, skew):
                     return f"it has already run instead for {period} of its other schedule, {other.schedule.title}"
                 self._refuse_repeat(last)
-            elif forgotten.has_period(forgotten.spans_in(spans.kvs), period_marks.end_of(period, other.schedule), 0):
+            elif marks.has_period(marks.spans_in(spans.kvs), marks.end_of(period, other.schedule), 0):
                 return f"it may already have run instead for {period} of its other schedule, {other.schedule.title}"
             elif period != job.id and (until_s := other.goes_first_until(theirs_s, own)) > job.unix_time():
                 waits_until_s = max(waits_until_s, until_s)
@@ -525,27 +557,27 @@ class Caller(Work):
         Raises `RunFailed` if this call's period is so old that its own record may have been pruned already.
         """
         job = self.job
-        key = self.job.prefix + forgotten.PERIODS
+        key = self.job.prefix + marks.FORGOTTEN_PERIODS
         all_marks = op.get(job.marks, prefix=True, limit=2 * (PERIODS_KEPT + EARLY_PERIODS_KEPT))
-        marks, stored = yield from self._read([all_marks, op.get(key)], tries_once)
+        found, stored = yield from self._read([all_marks, op.get(key)], tries_once)
         starts = {job.mark: start_of(job.id, schedule.zone)}
-        ends = {job.mark: period_marks.end_of(job.id, schedule)}
-        for kv in marks.kvs:
+        ends = {job.mark: marks.end_of(job.id, schedule)}
+        for kv in found.kvs:
             with suppress(ValueError, OverflowError, OSError):
                 period = kv.key.removeprefix(job.marks).decode()
-                starts[kv.key], ends[kv.key] = start_of(period, schedule.zone), period_marks.period_end_of(kv, schedule)
+                starts[kv.key], ends[kv.key] = start_of(period, schedule.zone), marks.period_end_of(kv, schedule)
         # Estimate the cluster's time by correcting this host's clock for its skew. If only one member disagrees with
         # this clock, either may be wrong. Then use the earlier of the two times, because that prunes fewer run records.
         now_s = job.unix_time() - skew.ahead_s + skew.behind_s * skew.is_certain
         by_end = sorted(ends, key=ends.__getitem__)
         begun = [mark for mark in by_end if starts[mark] <= now_s]
         old = [mark for mark in begun[:-PERIODS_KEPT] if ends[mark] <= now_s]
-        spans = forgotten.with_periods(forgotten.spans_in(stored.kvs), (ends[mark] for mark in old[:_DROPS_MAX]))
+        spans = marks.with_periods(marks.spans_in(stored.kvs), (ends[mark] for mark in old[:_DROPS_MAX]))
         # Check whether the run record (`mark`) of this call's period is old enough to have been pruned. Assume so too
         # if this host's clock is behind and the period is older than all kept records. Release 0.4 did not record what
         # it pruned, and to a clock that is behind, none of the existing records looks old.
         is_old = job.mark in old or (skew.behind_s and job.mark in by_end[:-PERIODS_KEPT][:1])
-        if not has_mark and (is_old or forgotten.has_period(spans, ends[job.mark], now_s)):
+        if not has_mark and (is_old or marks.has_period(spans, ends[job.mark], now_s)):
             why = f"this host's clock is {skew.behind_s:.0f} s behind the cluster's; correct the clock"
             if not skew.behind_s:
                 why = (
@@ -553,7 +585,7 @@ class Caller(Work):
                     f"acceptable for old periods to run a second time, delete the key {key.decode()}"
                 )
             raise RunFailed(f"{self.name} may have run for {job.id} already: {why}")
-        writes = [op.put(key, forgotten.encode(spans))] if old else []
+        writes = [op.put(key, marks.encode_spans(spans))] if old else []
         early = sorted(starts.keys() - {*begun, job.mark})
         if starts[job.mark] > now_s and len(early) >= EARLY_PERIODS_KEPT:
             if job.at_most_once:
@@ -571,18 +603,18 @@ class Caller(Work):
         oldest = op.get(
             job.marks, prefix=True, keys_only=True, limit=1, sort_target=SortTarget.MOD, sort_order=SortOrder.ASCEND
         )
-        marks, digests = yield from self._read([oldest, op.get(job.prefix + forgotten.key_of_id(own))], tries_once)
-        if forgotten.has_id(digests.kvs, own):
+        found, digests = yield from self._read([oldest, op.get(job.prefix + marks.key_of_id(own))], tries_once)
+        if marks.has_id(digests.kvs, own):
             raise RunFailed(
                 f"{self.name} has run for {job.id} long ago, and the record of its outcome has been pruned: to run it "
                 "again, use a different id"
             )
-        if marks.count < IDS_KEPT:
+        if found.count < IDS_KEPT:
             return []
-        dropped = marks.kvs[0].key.removeprefix(job.marks)
-        key = job.prefix + forgotten.key_of_id(dropped)
+        dropped = found.kvs[0].key.removeprefix(job.marks)
+        key = job.prefix + marks.key_of_id(dropped)
         (digests,) = yield from self._read([op.get(key)], tries_once)
-        return [op.delete(job.marks + dropped), op.put(key, forgotten.with_id(digests.kvs, dropped))]
+        return [op.delete(job.marks + dropped), op.put(key, marks.with_id(digests.kvs, dropped))]
 
     def _too_early(self, skew: Skew) -> RunFailed:
         return RunFailed(
@@ -596,8 +628,8 @@ class Caller(Work):
     def _puts(self) -> list[Operation]:
         job = self.job
         runs = self._runs
-        mark = period_marks.encode(runs[:1], job.schedule)
-        return [op.put(job.mark, mark), op.put(job.prefix + records.RUNS, period_marks.encode(runs))]
+        mark = marks.encode_runs(runs[:1], job.schedule)
+        return [op.put(job.mark, mark), op.put(job.prefix + records.RUNS, marks.encode_runs(runs))]
 
 
 def _run_of_other(found: list[KeyValue], schedule: Schedule) -> RunRecord | None:
@@ -607,7 +639,7 @@ def _run_of_other(found: list[KeyValue], schedule: Schedule) -> RunRecord | None
     share one: 09:00 in London is 11:00 in Athens. The record may therefore belong to an earlier firing of `schedule`.
     """
     last = next(iter(records.decode(found)), None)
-    return None if last is None or period_marks.is_by(found[0], schedule) else last
+    return None if last is None or marks.is_by(found[0], schedule) else last
 
 
 def class_name(error: BaseException) -> str:
@@ -624,3 +656,41 @@ def caller_of(lease_deadline: LeaseDeadline, job: Job, describe_error: Callable[
     prefix = job.prefix + records.LOCK
     kind = int(LockKind.PLAIN)
     return Caller(lease_deadline, title, prefix, kind, job.id.encode(), job=job, describe_error=describe_error)
+
+
+def record_late(caller: Caller) -> Steps[bool]:
+    """Record a run that lost its lock as a success, if its work was complete and no other run has started since.
+
+    Return whether the success was recorded. This is safe to retry.
+    """
+    job = caller.job
+    began = caller.completion.began
+    if began is None or not caller.completion.is_complete:
+        return False
+    # Every run, in every release, writes the job's list of recent runs when it starts. So if that list and the record
+    # of this period or id (`job.mark`) were last written when this run started, no other run has started since.
+    keys = (job.prefix + records.RUNS, job.mark)
+    is_last = [mod_revision(key) > caller.create_revision for key in keys]
+    is_last += [mod_revision(key) < began.revision + 1 for key in keys]
+    # The job's lock must still belong to this run, or be free. Otherwise this race is possible:
+    # 1. Another caller gets the lock, and reads that this run has not succeeded.
+    # 2. This run is recorded as a success.
+    # 3. The other caller runs the job anyway, because no version of coord checks again before it starts.
+    is_own = create_revision(caller.key) == caller.create_revision
+    is_free = create_revision(job.prefix + records.LOCK, prefix=True) == 0
+    writes = [*caller.outcome_writes(None), op.delete(caller.key)]
+    while True:
+        # Do not record the success if the cluster was restored since the run began. A backup from the middle of the run
+        # would pass all compares of the transaction, although it may lack the run's later writes.
+        now = (yield from call(requests.range_(job.mark, {}, 0))).answer.header
+        if now.cluster_id != began.cluster_id or now.revision < began.revision:
+            return False
+        # The client could still switch to a restored cluster between the check for a restore and the write. So the
+        # write's transaction includes a read at the checked revision. S27: a restore compacts earlier revisions, so on
+        # a restored cluster that read fails the whole transaction with `OutOfRange`.
+        same_cluster = op.get(job.mark, count_only=True, revision=now.revision)
+        with suppress(OutOfRange):
+            for lock in (is_own, is_free):
+                if (yield from call(requests.txn([*is_last, lock], [same_cluster, *writes], []))).answer.succeeded:
+                    return True
+            return False

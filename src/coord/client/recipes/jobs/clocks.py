@@ -1,10 +1,13 @@
-"""Finds the periods that began before the cluster was restored, whose runs may have left no record (S50). No I/O.
+"""How far a job may trust its host's clock, and the time at which the cluster was restored. This module does no I/O.
 
-The cluster stores the time of the restore by a member's clock, while periods follow the caller's clock, and either may
-be wrong. So the time is interpreted in two ways: literally, and by how long ago it was on the leader's clock. The later
-result is used, because for an at-most-once job a repeated run is worse than a missed one. But a restore time in the
-future must not block the job until then. A job that finds one stores a `Correction`, which limits the refusal to at
-most one further period.
+A wrong clock is detected by comparing it with the clocks of the cluster's members. Their median decides and not any
+single one, because a member may share the caller's host and clock.
+
+Runs of periods that began before a restore may have left no record (S50). The cluster stores the time of the restore by
+a member's clock, while periods follow the caller's clock, and either may be wrong. So the time is interpreted in two
+ways: literally, and by how long ago it was on the leader's clock. The later result is used, because for an at-most-once
+job a repeated run is worse than a missed one. But a restore time in the future must not block the job until then. A job
+that finds one stores a `Correction`, which limits the refusal to at most one further period.
 """
 
 from __future__ import annotations
@@ -17,11 +20,57 @@ from typing import Final
 from attrs import asdict, frozen
 
 from coord.client.admin.locks import LocksResponse
-from coord.client.recipes.jobs.clock_skew import Skew
+from coord.client.admin.overview import OverviewResponse
 from coord.client.recipes.jobs.periods import Schedule
+from coord.protocol.clock_skew import offset_s_in
 from coord.types import KeyValue
 
-KEY: Final = b"restored"
+RESTORED: Final = b"restored"
+_SKEW_S_MIN: Final = 30
+
+
+@frozen
+class Skew:
+    """How far the clock of a job's caller is ahead of or behind the cluster's. Both are 0 within the tolerance."""
+
+    ahead_s: float = 0.0
+    behind_s: float = 0.0
+    is_certain: bool = False
+    """True if the skew is confirmed by more than one member. With only one, that member's clock may be the wrong
+    one."""
+    is_ahead_of_any: bool = False
+
+    @property
+    def repeats_early_runs(self) -> bool:
+        """True if this caller should run a period again if its recorded run was flagged as too early.
+
+        A run is flagged if, by the cluster's clocks, its period had not begun yet. The flag is trusted only if neither
+        the caller's clock nor any member's is behind. While another member is down, a member whose clock is behind can
+        make a punctual run look early.
+        """
+        return not (self.is_ahead_of_any or self.behind_s)
+
+
+def skew_of(ahead_of_leader_s: float, took_s: float, overview: OverviewResponse, period_s: float) -> Skew:
+    """Return the skew of the caller's clock against the median of the members' clocks.
+
+    The clock counts as wrong if it is off by more than half a period, and by more than `_SKEW_S_MIN`. The leader read
+    its clock up to `took_s` later than the caller did. That is allowed for, so a slow response does not look like skew.
+    """
+    offsets_s = {overview.node: 0} | {one.name: 0 for one in overview.members if one.release}
+    # The warnings are the only source for the clock offsets of all members that every user may read.
+    for name, text in overview.warnings:
+        if (warned_s := offset_s_in(text)) is not None:
+            offsets_s[name] = warned_s
+    leader = next((one.name for one in overview.members if one.role == "leader"), overview.node)
+    ahead_s = [ahead_of_leader_s + offsets_s.get(leader, 0) - offset_s for offset_s in offsets_s.values()]
+    limit_s = max(period_s / 2, _SKEW_S_MIN)
+    median_s = sorted(ahead_s)[len(ahead_s) // 2]
+    if median_s > limit_s:
+        return Skew(median_s, is_certain=sum(one > limit_s for one in ahead_s) > 1, is_ahead_of_any=True)
+    if median_s + took_s < -limit_s:
+        return Skew(behind_s=-median_s - took_s, is_certain=len(ahead_s) > 1)
+    return Skew(is_ahead_of_any=max(ahead_s) > limit_s)
 
 
 @frozen
@@ -42,7 +91,7 @@ class Correction:
         return json.dumps(asdict(self), separators=(",", ":")).encode()
 
 
-def decode(found: Sequence[KeyValue]) -> Correction | None:
+def decode_correction(found: Sequence[KeyValue]) -> Correction | None:
     """Decode the corrected restore time that a job has stored, or return None if its key is missing or malformed."""
     with suppress(IndexError, ValueError, TypeError, KeyError, OverflowError, RecursionError):
         row = json.loads(found[0].value)

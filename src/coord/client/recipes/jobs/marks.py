@@ -1,8 +1,11 @@
-"""Summarizes the run records (marks) that a job has pruned, so that it refuses to run them again (S50). No I/O.
+"""What a job stores of its runs: a mark for each period or id, and a summary of the marks that it has pruned. No I/O.
 
-Storing only the newest pruned period would not be enough. If a single node and its callers share a wrong date for some
-hours, that period would lie in the future, and would block the job until then. So a job stores a few spans of time, and
-a jump of the date remains as a gap between two spans.
+A mark is the key with the record of the last run. That of a period also stores the period's end and its schedule.
+
+The summary lets a job refuse to run a pruned period or id again (S50). Storing only the newest pruned period would not
+be enough. If a single node and its callers share a wrong date for some hours, that period would lie in the future, and
+would block the job until then. So a job stores a few spans of time, and a jump of the date remains as a gap between two
+spans.
 """
 
 from __future__ import annotations
@@ -13,11 +16,16 @@ from contextlib import suppress
 from hashlib import blake2b
 from typing import Final
 
-from coord.client.work_keys.records import unreadable
+from attrs import asdict
+
+from coord.client.recipes.jobs.periods import Schedule, start_of
+from coord.client.work_keys.records import RunRecord, decode, unreadable
 from coord.types import KeyValue
 
-PERIODS: Final = b"forgotten/periods"
-_IDS: Final = b"forgotten/ids/"
+_PERIOD_END: Final = "period_end_s"
+_SCHEDULE: Final = "schedule"
+FORGOTTEN_PERIODS: Final = b"forgotten/periods"
+_FORGOTTEN_IDS: Final = b"forgotten/ids/"
 _SPANS_MAX: Final = 8
 _DIGEST_BYTES: Final = 8
 _DIGESTS_MAX: Final = 256
@@ -32,8 +40,51 @@ End times are used because, by start times, a daily period that is still running
 periods that another schedule has already pruned."""
 
 
+def encode_runs(runs: Sequence[RunRecord], schedule: Schedule | None = None) -> bytes:
+    """Encode run records as JSON.
+
+    Pass `schedule` for the key that stores a period's last run. The period's end and the schedule are then added to the
+    record.
+    """
+    more = {_PERIOD_END: end_of(runs[0].id, schedule), _SCHEDULE: schedule.title} if schedule else {}
+    return json.dumps([asdict(run) | more for run in runs], separators=(",", ":")).encode()
+
+
+def end_of(period: str, schedule: Schedule) -> int:
+    """Return the Unix time at which a period ends."""
+    return int(schedule.next_start(start_of(period, schedule.zone)))
+
+
+def is_by(mark: KeyValue, schedule: Schedule) -> bool:
+    """Return whether the run record in `mark` says that it was written under `schedule`.
+
+    The caller must already have validated the value with `decode`.
+    """
+    return any(row.get(_SCHEDULE) == schedule.title for row in json.loads(mark.value))
+
+
+def is_by_older_release(mark: KeyValue, end_s: int) -> bool:
+    """Return whether the run record in `mark` was written by release 0.5, for a period that ends at `end_s`.
+
+    Such a record stores the period's end but no schedule. The caller must already have validated the value with
+    `decode`.
+    """
+    return any(_SCHEDULE not in row and row.get(_PERIOD_END) == end_s for row in json.loads(mark.value))
+
+
+def period_end_of(mark: KeyValue, schedule: Schedule) -> int:
+    """Return the Unix time at which a period ends, given the key `mark` with the record of its last run.
+
+    Records of release 0.4 do not store the end, so for them it is computed from `schedule` and the start of the run.
+    Raises `ValueError` if the record is malformed.
+    """
+    (run,) = decode([mark])
+    stored = json.loads(mark.value)[0].get(_PERIOD_END)
+    return stored if type(stored) is int else int(schedule.next_start(run.began_ms / 1000))
+
+
 def spans_in(found: Sequence[KeyValue]) -> list[Span]:
-    """Decode the spans of pruned periods from the key `PERIODS`, or return an empty list if it does not exist.
+    """Decode the spans of pruned periods from the key `FORGOTTEN_PERIODS`. There are none if it does not exist.
 
     Raises `ValueError` if the value is malformed, because guessing could make the job run twice.
     """
@@ -44,8 +95,8 @@ def spans_in(found: Sequence[KeyValue]) -> list[Span]:
     raise unreadable(found[0], "periods")
 
 
-def encode(spans: Sequence[Span]) -> bytes:
-    """Encode spans of pruned periods as the value of the key `PERIODS`."""
+def encode_spans(spans: Sequence[Span]) -> bytes:
+    """Encode spans of pruned periods as the value of the key `FORGOTTEN_PERIODS`."""
     return json.dumps(spans, separators=(",", ":")).encode()
 
 
@@ -75,7 +126,7 @@ def has_period(spans: Sequence[Span], end: int, now_s: float) -> bool:
 
 def key_of_id(run_id: bytes) -> bytes:
     """Return the key, relative to the job's prefix, that keeps a hash of `run_id` after its run record is pruned."""
-    return _IDS + _digest(run_id).hex()[:3].encode()
+    return _FORGOTTEN_IDS + _digest(run_id).hex()[:3].encode()
 
 
 def with_id(found: Sequence[KeyValue], run_id: bytes) -> bytes:

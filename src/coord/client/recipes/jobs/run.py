@@ -1,6 +1,6 @@
-"""Tracks whether a job's work really finished, even though its lock was lost. This module does no I/O.
+"""The run that a job's work gets, and the evidence for whether that work finished although its lock was lost.
 
-If it did, `late_success.py` can still record the success, so that the work is not repeated.
+If it did, `record_late` in `caller.py` can still record the success, so that the work is not repeated.
 """
 
 from __future__ import annotations
@@ -13,6 +13,7 @@ from attrs import define, field
 
 from coord.client.header import Header
 from coord.client.recipes.locks.lock.state import Held
+from coord.client.recipes.work import HeldWork
 
 
 @define(eq=False)
@@ -53,6 +54,8 @@ class Completion:
 class _Caller(Protocol):
     completion: Completion
 
+    def withdraw(self) -> None: ...
+
 
 class HeldRun(Held):
     """A job run that records whether its work has seen that the lock is lost.
@@ -88,3 +91,23 @@ class HeldRun(Held):
 
     def _note_return(self) -> None:
         self._completion.note_return(is_lost=self._is_over)
+
+
+class Run(HeldRun, HeldWork):
+    """A run of a job; `Session.once` gives it to the work.
+
+    It fences the writes of the work, unless the job is at-most-once. Pass it to other writes as `fence=run`.
+    """
+
+
+async def withdraw_if_cancelled(run: Run) -> None:
+    """Raise the cancellation if the task was cancelled just as its run was recorded as started.
+
+    For an at-most-once job, that record is then undone. Otherwise the job would use up its period or id, although its
+    work never began.
+    """
+    try:
+        await run._loop.checkpoint_if_cancelled()
+    except BaseException:
+        cast("_Caller", run._contender).withdraw()
+        raise

@@ -1,4 +1,9 @@
-"""Time zones in a form that a job can store, and that also works on a host without that zone's tzdata file."""
+"""Time zones in a form that a job can store, and that also works on a host without that zone's tzdata file.
+
+All callers of a job must agree on its periods, and small container images have no time zone files. So a job stores its
+zone's POSIX rule beside the name. `zoneinfo` neither reveals the rule of a zone nor accepts one. That is why this
+module looks for a zone's file itself, to read the rule from its last line, and wraps a stored rule in an empty file.
+"""
 
 from __future__ import annotations
 
@@ -133,7 +138,9 @@ def _zone(name: str, rule: str, info: tzinfo) -> Zone:
 class _LocalZone(tzinfo):
     """The host's local time zone, computed by the C library and not by `zoneinfo`.
 
-    The periods then agree with the local time that cron and other programs on this host see.
+    The periods then agree with the local time that cron and other programs on this host see. `zoneinfo` cannot tell
+    which zone that is. On Windows, or if `TZ` has changed since the process started, no file or rule describes the
+    zone, and only the C library knows when daylight saving time begins.
     """
 
     def utcoffset(self, local: datetime | None) -> timedelta | None:

@@ -1,4 +1,7 @@
-"""Registers an instance of a service, for the blocking client."""
+"""The registration of the blocking client, whose keeper runs on the client's thread.
+
+It has a file of its own, so that an async program does not load the blocking client.
+"""
 
 from __future__ import annotations
 
@@ -16,8 +19,8 @@ from coord.client.clock import ends_at
 from coord.client.driver import Driver
 from coord.client.recipes.locks.lease.sync import BlockingLeaseHolder
 from coord.client.recipes.registration.checks import HUNG, HUNG_RUNS_MAX, CheckSchedule, Health
-from coord.client.recipes.registration.registrar import Registrar, RegistrationState
-from coord.client.recipes.registration.registration import Registration
+from coord.client.recipes.registration.registrar import Registrar
+from coord.client.recipes.registration.registration import Keeper, RegistrationState
 from coord.client.recipes.runner.bridge import Bridged, Entered, result_of, start_thread
 from coord.client.sync import threads
 from coord.client.sync.portal import Portal
@@ -25,7 +28,7 @@ from coord.errors import ClientClosed
 from coord.system import forks
 
 
-class BlockingRegistration(RegistrationState, Bridged[Registration], AbstractContextManager["BlockingRegistration"]):
+class BlockingRegistration(RegistrationState, Bridged[Keeper], AbstractContextManager["BlockingRegistration"]):
     """An instance that is registered while the block runs; made by `BlockingSession.register`.
 
         with session.register("api", "10.0.0.5:80", check="tcp://10.0.0.5:80") as registration:
@@ -40,28 +43,24 @@ class BlockingRegistration(RegistrationState, Bridged[Registration], AbstractCon
     def __init__(
         self, session: BlockingLeaseHolder, registrar: Registrar, health: Health, schedule: CheckSchedule | None
     ) -> None:
-        super().__init__(registrar, session.lease_deadline.lease)
+        super().__init__(registrar)
         self._session = session
         self._health = health
         self._schedule = schedule
         self._checking: set[Future[object]] = set()
-        self._inner: Registration | None = None
-        """The async `Registration` that does the work on the client's thread; None until this object is entered."""
-        forks.register(self)
+        self._inner: Keeper | None = None
+        """The keeper that does the work on the client's thread; None until this object is entered."""
+        forks.register(registrar)
 
-    def reset_after_fork(self) -> None:
-        """Treat the instance as unregistered in a forked child, because its key belongs to the parent (S21)."""
-        self._registrar.move_to(0)
+    def _bridge(self) -> Entered[Keeper]:
+        make = partial(self._new_keeper, threads.current_task())
+        return Entered(self._session.driver, make, lambda inner: requests.delete_key(inner.reserved.key, None))
 
-    def _bridge(self) -> Entered[Registration]:
-        make = partial(self._new_registration, threads.current_task())
-        return Entered(self._session.driver, make, lambda inner: requests.delete_key(inner._claim.key, None))
-
-    def _new_registration(self, task: object, portal: Portal) -> Registration:
+    def _new_keeper(self, task: object, portal: Portal) -> Keeper:
         schedule = self._schedule
         if schedule is not None and callable(check := schedule.check):
             schedule = evolve(schedule, check=wraps(check)(lambda: self._check_in_thread(check)))
-        return Registration(self._session._holder_on(portal), self._registrar, self._health, schedule, task)
+        return Keeper(self._session._holder_on(portal), self._registrar, self._health, schedule, task)
 
     async def _check_in_thread(self, check: Callable[[], object]) -> object:
         """Run a check function in a new thread, and return its result.
@@ -75,7 +74,7 @@ class BlockingRegistration(RegistrationState, Bridged[Registration], AbstractCon
         outcome.add_done_callback(self._checking.discard)
         return await result_of(outcome)
 
-    def _adopt(self, value: Registration) -> None:
+    def _adopt(self, value: Keeper) -> None:
         self._inner = value
 
     @property
@@ -89,7 +88,7 @@ class BlockingRegistration(RegistrationState, Bridged[Registration], AbstractCon
 
     @property
     def _is_open(self) -> bool:
-        return not self._is_inherited and self._inner is not None and self._inner._is_entered
+        return not self._is_inherited and self._inner is not None and self._inner.is_entered
 
     @property
     def why_not(self) -> str:
@@ -115,23 +114,23 @@ class BlockingRegistration(RegistrationState, Bridged[Registration], AbstractCon
 
         Raises `TimeoutError` if it is not registered after `timeout` seconds, also in an outage; None waits forever.
         """
-        self._wait(Registration.wait_registered, timeout, lambda: self.is_registered)
+        self._wait(Keeper.wait_registered, timeout, lambda: self.is_registered)
 
     def _wait(
-        self, work: Callable[[Registration], Awaitable[None]], timeout: float | None, is_done: Callable[[], bool] = bool
+        self, work: Callable[[Keeper], Awaitable[None]], timeout: float | None, is_done: Callable[[], bool] = bool
     ) -> None:
         until = ends_at(timeout)
         inner = self._inner
         if inner is None or not self._is_open:
             reason = f": {self.why_not}" if self._is_inherited else ""
-            raise ClientClosed(f"the {self._claim.name} has ended{reason}")
+            raise ClientClosed(f"the {self._registrar.title} has ended{reason}")
 
         async def work_in_time(driver: Driver) -> None:
             with driver.loop.scope(deadline=until):
                 await work(inner)
                 return
             if not is_done():
-                raise TimeoutError(f"{self._claim.name} took longer than {timeout:g} s: {self.why_not}")
+                raise TimeoutError(f"{self._registrar.title} took longer than {timeout:g} s: {self.why_not}")
 
         threads.require_threads()
         self._session.driver.run(work_in_time)

@@ -2,25 +2,21 @@
 
 from __future__ import annotations
 
-from abc import ABC, abstractmethod
 from collections.abc import Mapping
-from types import MappingProxyType
 from typing import Any, ClassVar
 
 from attrs import define, field, frozen
 
 from coord.client import requests
-from coord.client.misuse import refuse_truth
 from coord.client.recipes.locks.lease.claims import remove_key
-from coord.client.recipes.registration.instances import Instance, instance_key
+from coord.client.recipes.registration.instances import instance_key
 from coord.client.steps import Steps, call
 from coord.client.txn import Key, key_bytes
 from coord.protocol.services import encode_document
-from coord.types import LeaseId
 
 
 @frozen
-class InstanceClaim:
+class InstanceKey:
     """Reserves an instance's key within the session that it was first registered with.
 
     This keeps two tasks from registering the same service under one session.
@@ -36,12 +32,6 @@ class InstanceClaim:
     def leave(self) -> Steps[None]:
         """Delete the instance's key from the store."""
         yield from remove_key(self.key, self.lease)
-
-
-def instance_claim(service: Key, lease: int) -> InstanceClaim:
-    """Return the `InstanceClaim` that reserves the key of an instance of `service` under `lease`."""
-    shown = key_bytes(service).decode(errors="backslashreplace")
-    return InstanceClaim(instance_key(service, lease), lease, f"registration of {shown}")
 
 
 @define(eq=False)
@@ -75,6 +65,11 @@ class Registrar:
         return instance_key(self.service, self.lease)
 
     @property
+    def title(self) -> str:
+        """What messages call the registration."""
+        return f"registration of {key_bytes(self.service).decode(errors='backslashreplace')}"
+
+    @property
     def is_registered(self) -> bool:
         """True if the instance is healthy, and its key is known to hold the current address and metadata."""
         return self.is_healthy and self.is_reconciled
@@ -103,6 +98,10 @@ class Registrar:
         self._actual = None
         self._is_certain = True
 
+    def reset_after_fork(self) -> None:
+        """Treat the instance as unregistered in a forked child, because its key belongs to the parent (S21)."""
+        self.move_to(0)
+
     def reconcile(self) -> Steps[None]:
         """Put or delete the instance's key until it matches the desired state, which may change in the meantime."""
         while not self.is_reconciled:
@@ -123,45 +122,3 @@ class Registrar:
         reply = yield from call(requests.range_(self.key, {}, 0))
         kvs = reply.answer.kvs
         self._actual = kvs[0].value if kvs and kvs[0].lease == self.lease else None
-
-
-class RegistrationState(ABC):
-    """The base class of the registrations of both clients, with the properties that report their status."""
-
-    def __init__(self, registrar: Registrar, lease: int) -> None:
-        self._registrar = registrar
-        self._claim = instance_claim(registrar.service, lease)
-        self._is_entered = False
-
-    def __bool__(self) -> bool:
-        return self._is_open or refuse_truth("enter it and test `.is_registered`")
-
-    @property
-    def _is_open(self) -> bool:
-        return self._is_entered
-
-    def __repr__(self) -> str:
-        state = "registered" if self.is_registered else f"not registered: {self.why_not}"
-        return f"<{self._claim.name} at {self._registrar.address}, {state}>"
-
-    @property
-    def instance(self) -> Instance:
-        """The instance, as others see it while it is registered."""
-        registrar = self._registrar
-        metadata = MappingProxyType(dict(registrar.metadata or {}))
-        return Instance(registrar.address, metadata, registrar.key, LeaseId(registrar.lease))
-
-    @property
-    def is_registered(self) -> bool:
-        """True if the instance is in the registry, as far as is known."""
-        return self._registrar.is_registered
-
-    @property
-    def is_healthy(self) -> bool:
-        """True if the instance's health checks pass, or if it has none."""
-        return self._registrar.is_healthy
-
-    @property
-    @abstractmethod
-    def why_not(self) -> str:
-        """Why the instance is not registered; empty if it is."""

@@ -1,31 +1,30 @@
-"""Registers an instance of a service, for the async client."""
+"""Keeps an instance of a service registered through outages and lost sessions."""
 
 from __future__ import annotations
 
+from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping
 from contextlib import AbstractAsyncContextManager
+from types import MappingProxyType
 from typing import Any
 
 from coord.client.arguments import checked
 from coord.client.core.retry import is_outage
+from coord.client.misuse import refuse_truth
 from coord.client.recipes.locks.lease.aio import LeaseHolder
 from coord.client.recipes.outages import PAUSE_S
 from coord.client.recipes.registration.checks import CheckSchedule, Health, watch_health
-from coord.client.recipes.registration.registrar import InstanceClaim, Registrar, RegistrationState, instance_claim
+from coord.client.recipes.registration.instances import Instance, instance_key
+from coord.client.recipes.registration.registrar import InstanceKey, Registrar
 from coord.client.recipes.runner.aio import run
 from coord.errors import ClientClosed, CoordError, NotFound
+from coord.types import LeaseId
 
 
-class Registration(RegistrationState, AbstractAsyncContextManager["Registration"]):
-    """An instance that is registered while the block runs; made by `Session.register`.
+class Keeper:
+    """Runs a registrar and the health checks in the background while its block runs. Both clients register by it.
 
-        async with session.register("api", "10.0.0.5:80", check="tcp://10.0.0.5:80") as registration:
-            await serve()
-
-    No failure of the cluster or of the session ends the block (S28). After the session is lost, the client registers
-    the instance again under a new lease, as soon as it can reach the cluster.
-
-    It may be entered again after its block.
+    `thread` identifies the program's thread, if the blocking client enters the block on its behalf.
     """
 
     def __init__(
@@ -36,7 +35,10 @@ class Registration(RegistrationState, AbstractAsyncContextManager["Registration"
         schedule: CheckSchedule | None,
         thread: object = None,
     ) -> None:
-        super().__init__(registrar, session.lease_deadline.lease)
+        self.is_entered = False
+        self.reserved: InstanceKey
+        """The key that entering has reserved in the program's session."""
+        self._registrar = registrar
         self._session = session
         self._current: LeaseHolder | None = None
         """The session whose lease the instance's key currently uses. After a loss, this is a replacement for
@@ -51,13 +53,14 @@ class Registration(RegistrationState, AbstractAsyncContextManager["Registration"
         self._ended = self._loop.event()
         self._last_error = ""
 
-    async def __aenter__(self) -> Registration:
+    async def __aenter__(self) -> Keeper:
         session = self._session
         registrar = self._registrar
         session.lease_deadline.check()
-        claim = instance_claim(registrar.service, session.lease_deadline.lease)
-        await session.claim(claim, claim, task=self._thread)
-        self._reset(claim)
+        lease = session.lease_deadline.lease
+        reserved = InstanceKey(instance_key(registrar.service, lease), lease, registrar.title)
+        await session.claim(reserved, reserved, task=self._thread)
+        self._reset(reserved)
         try:
             self._move_to(session)
             if self._schedule is None:
@@ -72,9 +75,9 @@ class Registration(RegistrationState, AbstractAsyncContextManager["Registration"
             session.nursery.start_soon(self._run)
         except BaseException:
             self._move_to(None)
-            await session.leave(claim)
+            await session.leave(reserved)
             raise
-        self._is_entered = True
+        self.is_entered = True
         return self
 
     def _move_to(self, session: LeaseHolder | None) -> None:
@@ -86,8 +89,8 @@ class Registration(RegistrationState, AbstractAsyncContextManager["Registration"
             session._registrars[self._registrar] = None
         self._registrar.move_to(0 if session is None else session.lease)
 
-    def _reset(self, claim: InstanceClaim) -> None:
-        self._claim = claim
+    def _reset(self, reserved: InstanceKey) -> None:
+        self.reserved = reserved
         self._last_error = ""
         self._scope = self._loop.scope()
         self._ended = self._loop.event()
@@ -96,55 +99,47 @@ class Registration(RegistrationState, AbstractAsyncContextManager["Registration"
             self._registrar.is_healthy = False
 
     async def __aexit__(self, *_: object) -> None:
-        if not self._is_entered:
+        if not self.is_entered:
             return
         self._session.driver.require_own_run()
-        self._is_entered = False
+        self.is_entered = False
         self._scope.cancel()
         with self._loop.scope(shield=True):
             # This shielded wait is short: at most, the background task has to revoke the lease of a replacement
             # session.
             await self._ended.wait()
-        await self._session.leave(self._claim)
+        await self._session.leave(self.reserved)
 
     def stop(self) -> None:
-        """Cancel the background task that keeps the instance registered, without waiting for it to end."""
+        """Cancel the background task, without waiting for it to end."""
         self._scope.cancel()
 
     @property
     def why_not(self) -> str:
-        """Why the instance is not registered: the last check's failure, or the last error.
-
-        Empty if it is registered.
-        """
-        if self.is_registered:
+        """Why the instance is not registered; empty if it is."""
+        if self._registrar.is_registered:
             return ""
-        if not self.is_healthy:
+        if not self._registrar.is_healthy:
             return self._health.why_not
         return self._last_error or "it is being registered"
 
-    @checked
     async def update(self, metadata: Mapping[str, Any] | None) -> None:
-        """Replace the metadata. Returns once the registry has it, or the instance is deregistered as unhealthy.
-
-        Raises `ClientClosed` if the registration ends first. If the call is cancelled, the change is still made as soon
-        as the cluster can be reached.
-        """
+        """Replace the metadata, and wait until the instance's key is as it should be."""
         self._session.driver.require_own_run()
         self._registrar.set_metadata(metadata)
         self._request_reconcile()
         await self._wait_until(lambda: self._registrar.is_reconciled)
 
     async def wait_registered(self) -> None:
-        """Return once the instance is registered: its checks pass, and the cluster has accepted it."""
-        await self._wait_until(lambda: self.is_registered)
+        """Wait until the instance is registered."""
+        await self._wait_until(lambda: self._registrar.is_registered)
 
     async def _wait_until(self, condition: Callable[[], bool]) -> None:
         self._session.driver.require_own_run()
         await self._loop.checkpoint()
         while not condition():
             if self._ended.is_set():
-                raise ClientClosed(f"the {self._claim.name} has ended")
+                raise ClientClosed(f"the {self._registrar.title} has ended")
             await self._changed.wait()
 
     async def _run(self) -> None:
@@ -220,3 +215,99 @@ class Registration(RegistrationState, AbstractAsyncContextManager["Registration"
     def _notify(self) -> None:
         self._changed.set()
         self._changed = self._loop.event()
+
+
+class RegistrationState(ABC):
+    """What the registrations of both clients offer alike: the properties that report their status."""
+
+    def __init__(self, registrar: Registrar) -> None:
+        self._registrar = registrar
+
+    def __bool__(self) -> bool:
+        return self._is_open or refuse_truth("enter it and test `.is_registered`")
+
+    @property
+    @abstractmethod
+    def _is_open(self) -> bool:
+        """True while the block runs."""
+
+    def __repr__(self) -> str:
+        state = "registered" if self.is_registered else f"not registered: {self.why_not}"
+        return f"<{self._registrar.title} at {self._registrar.address}, {state}>"
+
+    @property
+    def instance(self) -> Instance:
+        """The instance, as others see it while it is registered."""
+        registrar = self._registrar
+        metadata = MappingProxyType(dict(registrar.metadata or {}))
+        return Instance(registrar.address, metadata, registrar.key, LeaseId(registrar.lease))
+
+    @property
+    def is_registered(self) -> bool:
+        """True if the instance is in the registry, as far as is known."""
+        return self._registrar.is_registered
+
+    @property
+    def is_healthy(self) -> bool:
+        """True if the instance's health checks pass, or if it has none."""
+        return self._registrar.is_healthy
+
+    @property
+    @abstractmethod
+    def why_not(self) -> str:
+        """Why the instance is not registered; empty if it is."""
+
+
+class Registration(RegistrationState, AbstractAsyncContextManager["Registration"]):
+    """An instance that is registered while the block runs; made by `Session.register`.
+
+        async with session.register("api", "10.0.0.5:80", check="tcp://10.0.0.5:80") as registration:
+            await serve()
+
+    No failure of the cluster or of the session ends the block (S28). After the session is lost, the client registers
+    the instance again under a new lease, as soon as it can reach the cluster.
+
+    It may be entered again after its block.
+    """
+
+    def __init__(
+        self, session: LeaseHolder, registrar: Registrar, health: Health, schedule: CheckSchedule | None
+    ) -> None:
+        super().__init__(registrar)
+        self._keeper = Keeper(session, registrar, health, schedule)
+
+    async def __aenter__(self) -> Registration:
+        await self._keeper.__aenter__()
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self._keeper.__aexit__()
+
+    @property
+    def _is_open(self) -> bool:
+        return self._keeper.is_entered
+
+    def stop(self) -> None:
+        """Cancel the background task that keeps the instance registered, without waiting for it to end."""
+        self._keeper.stop()
+
+    @property
+    def why_not(self) -> str:
+        """Why the instance is not registered: the last check's failure, or the last error.
+
+        Empty if it is registered.
+        """
+        return self._keeper.why_not
+
+    @checked
+    async def update(self, metadata: Mapping[str, Any] | None) -> None:
+        """Replace the metadata. Returns once the registry has it, or the instance is deregistered as unhealthy.
+
+        Raises `ClientClosed` if the registration ends first. If the call is cancelled, the change is still made as soon
+        as the cluster can be reached.
+        """
+        await self._keeper.update(metadata)
+
+    async def wait_registered(self) -> None:
+        """Return once the instance is registered: its checks pass, and the cluster has accepted it."""
+        await self._keeper.wait_registered()

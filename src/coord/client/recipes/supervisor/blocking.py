@@ -2,6 +2,8 @@
 
 It waits for items and locks on the client's background thread, where a stop can cancel a wait at once. Only the
 program's work functions run in separate threads.
+
+It has a file of its own, so that an async program does not load the blocking client.
 """
 
 from __future__ import annotations
@@ -15,16 +17,16 @@ from typing import Any, Final
 
 from coord.client.arguments import checked
 from coord.client.log import LOG
-from coord.client.recipes.jobs.sync import BlockingRun
+from coord.client.recipes.blocking_work import BlockingRun
 from coord.client.recipes.locks.lease.sync import BlockingLeaseHolder
 from coord.client.recipes.locks.lock.state import Held
 from coord.client.recipes.locks.session_pool.sync import pool_of
 from coord.client.recipes.runner.bridge import run_to_end, settle
 from coord.client.recipes.session.aio import Session
 from coord.client.recipes.supervisor import routines
-from coord.client.recipes.supervisor.handlers import Handler, NotRun, logging_failure, require_one_argument
 from coord.client.recipes.supervisor.process import as_main_program, limit_exit, limit_exit_if_uncaught
-from coord.client.recipes.supervisor.slots import Slots
+from coord.client.recipes.supervisor.slots import Handler, NotRun, Slots
+from coord.client.recipes.supervisor.supervisor import logging_failure
 from coord.client.recipes.workers.partitions.sync import BlockingPartition
 from coord.client.recipes.workers.queue.claim import ATTEMPTS, RETRY_DELAYS_S
 from coord.client.recipes.workers.queue.sync import BlockingItem
@@ -32,18 +34,12 @@ from coord.client.sync import threads
 from coord.client.sync.driver import BlockingDriver
 from coord.client.sync.portal import Portal
 from coord.client.txn import Key
-from coord.client.work_functions import TAKES_PLAIN, is_undone, require_plain
+from coord.client.work_functions import TAKES_PLAIN, is_undone, require_one_argument, require_plain
+from coord.errors import ThreadsStuck
 
 STUCK_THREADS_MAX: Final = 32
 """The supervisor fails when a queue or job has this many threads, plus its concurrency, still running past their time
 limit."""
-
-
-class ThreadsStuck(RuntimeError):
-    """Too many work threads hang beyond their time limit.
-
-    Threads cannot be killed, so only exiting the process frees them and their resources.
-    """
 
 
 class BlockingSupervisor:

@@ -1,6 +1,6 @@
-"""The process-wide effects of a supervisor: signal handlers, logging setup, and a forced exit if threads hang.
+"""The process-wide effects of a supervisor: signal handlers, logging setup, forks, and a forced exit if threads hang.
 
-A supervisor may cause these only when it acts as the main program.
+A supervisor takes over signals and logging only when it acts as the main program.
 """
 
 from __future__ import annotations
@@ -10,10 +10,13 @@ import os
 import signal
 import sys
 import threading
+import traceback
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from types import TracebackType
-from typing import Any, Final
+from typing import Any, Final, NoReturn
+
+from coord.system import forks
 
 _LOG_FORMAT: Final = "%(asctime)s %(levelname)s %(name)s: %(message)s"
 _SIGNALS: Final = (signal.SIGTERM, signal.SIGINT)
@@ -80,6 +83,37 @@ def limit_exit_if_uncaught(error: BaseException) -> None:
         report(kind, uncaught, trace)
 
     sys.excepthook = limit_and_report
+
+
+@contextmanager
+def ending_child() -> Iterator[None]:
+    """Exit the process if the work function has forked, and the child returns or raises, as with `sys.exit`.
+
+    The child must not continue in the supervisor's code. In a worker thread, it would wait for more work forever. On an
+    event loop, it would clean up its parent's connections.
+    """
+    before = forks.count()
+    try:
+        yield
+    except BaseException as error:
+        if forks.count() != before:
+            _exit(error)
+        raise
+    if forks.count() != before:
+        _exit(SystemExit())
+
+
+def _exit(error: BaseException) -> NoReturn:
+    status = 1
+    try:
+        if isinstance(error, SystemExit) and isinstance(error.code, int | None):
+            status = error.code or 0
+        else:
+            traceback.print_exception(error)
+        sys.stdout.flush()
+        sys.stderr.flush()
+    finally:
+        os._exit(status)
 
 
 def _restore_handlers() -> None:

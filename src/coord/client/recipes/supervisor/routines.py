@@ -17,17 +17,13 @@ from attrs import define
 
 from coord.client.core.retry import is_at_limit, is_outage
 from coord.client.log import LOG
-from coord.client.recipes.jobs.caller import Caller, job_of
-from coord.client.recipes.jobs.late_success import record_late
+from coord.client.recipes.jobs.caller import Caller, Retries, job_of, record_late
 from coord.client.recipes.jobs.periods import schedule_of
-from coord.client.recipes.jobs.retries import Retries
 from coord.client.recipes.jobs.zones import host_zone, zone_of
 from coord.client.recipes.locks.lease.deadline import LeaseDeadline
 from coord.client.recipes.runner.aio import run
 from coord.client.recipes.session.aio import Session
-from coord.client.recipes.supervisor.handlers import Handler, NotRun
-from coord.client.recipes.supervisor.slots import Routine, Slot
-from coord.client.recipes.supervisor.timer import Durations
+from coord.client.recipes.supervisor.slots import Durations, Handler, NotRun, Routine, Slot
 from coord.client.recipes.workers.partitions.aio import Partition
 from coord.client.recipes.workers.partitions.steps import worker_of
 from coord.client.recipes.workers.queue.aio import Item, Queue

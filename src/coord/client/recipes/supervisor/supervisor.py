@@ -1,26 +1,28 @@
-"""The supervisor of the async client."""
+"""The supervisor of the async client, and how both supervisors report the errors of the program's work."""
 
 from __future__ import annotations
 
 import socket
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable, Iterator
+from contextlib import contextmanager
 from datetime import timedelta
 from functools import partial
 from inspect import isawaitable
 
 from coord.client.arguments import checked
-from coord.client.recipes.jobs.aio import Run
+from coord.client.log import LOG
+from coord.client.recipes.jobs.run import Run
 from coord.client.recipes.locks.lock.state import Held
 from coord.client.recipes.session.aio import Session
 from coord.client.recipes.supervisor import routines
-from coord.client.recipes.supervisor.handlers import Handler, NotRun, logging_failure, require_one_argument
-from coord.client.recipes.supervisor.process import as_main_program
-from coord.client.recipes.supervisor.slots import Slots
+from coord.client.recipes.supervisor.process import as_main_program, ending_child
+from coord.client.recipes.supervisor.slots import Handler, NotRun, Slots
 from coord.client.recipes.workers.partitions.aio import Partition
 from coord.client.recipes.workers.queue.aio import Item
 from coord.client.recipes.workers.queue.claim import ATTEMPTS, RETRY_DELAYS_S
 from coord.client.txn import Key
-from coord.client.work_functions import TAKES_ASYNC, is_undone, require_async
+from coord.client.work_functions import TAKES_ASYNC, is_undone, require_async, require_one_argument
+from coord.errors import CoordError
 from coord.loops.loop import Loop
 
 
@@ -164,3 +166,26 @@ def _ends_task(loop: Loop, error: BaseException) -> bool:
         return loop.is_cancelled()
     # These are not failures of the work: a signal handler raises them in whichever task happens to be running.
     return isinstance(error, KeyboardInterrupt | SystemExit | GeneratorExit)
+
+
+@contextmanager
+def logging_failure(held: Held, passes: Callable[[BaseException], bool] = lambda _: False) -> Iterator[None]:
+    """Log an exception from the program's work with its traceback, unless it merely results from losing `held`.
+
+    An error that is not an `Exception`, such as `SystemExit`, is converted to `RuntimeError`, unless `passes` returns
+    True for it. Otherwise it would end the supervisor's task without counting as a failed attempt.
+    """
+    try:
+        try:
+            with ending_child():
+                yield
+        except BaseException as error:
+            if isinstance(error, Exception) or passes(error):
+                raise
+            raise RuntimeError(
+                f"the work function raised {error!r}: to exit the program, call the supervisor's stop() instead"
+            ) from error
+    except Exception as error:
+        if not (held._is_over and isinstance(error, CoordError)):
+            LOG.exception("the work on %s has failed", held.name)
+        raise

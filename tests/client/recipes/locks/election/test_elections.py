@@ -7,8 +7,7 @@ import trio
 
 from coord.client.client import Client
 from coord.client.recipes.locks.election.aio import Leadership
-from coord.client.recipes.views.observer.aio import Observation
-from coord.client.recipes.views.observer.state import Owner, owner_among
+from coord.client.recipes.observer import Observation, Owner, owner_among
 from coord.errors import ClientClosed, FenceLost, LeadershipLost, LockTimeout, SessionLost
 from coord.protocol.ops import Op
 from coord.types import KeyValue, LeaseId, Revision
