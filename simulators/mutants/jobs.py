@@ -15,21 +15,21 @@ MUTANTS: Final = (
     _mutant(
         "read a job's mark only before its lock",
         "after its recorded success",
-        "workers.once.steps",
+        "jobs.caller",
         "SUCCEEDED and not is_void",
         "SUCCEEDED and not is_void and not self.create_revision",
     ),
     _mutant(
         "take a run that began for a success",
         "nobody finished",
-        "workers.once.steps",
+        "jobs.caller",
         "return last.status == SUCCEEDED and",
         "return",
     ),
     _mutant(
         "repeat a run in spite of at_most_once",
         "began 2 times",
-        "workers.once.steps",
+        "jobs.caller",
         "None and self.job.at_most_once",
         "None and False",
     ),
@@ -67,7 +67,7 @@ MUTANTS: Final = (
     _mutant(
         "take a missing mark for a period without a run",
         "after its recorded success",
-        "workers.once.steps",
+        "jobs.caller",
         "if not has_mark and (",
         "if False and (",
         "S50",

@@ -15,23 +15,19 @@ MUTANTS: Final = (
     _mutant(
         "record a run across a restore",
         "across a restore",
-        "workers.once.late_success",
+        "jobs.caller",
         "now.cluster_id != began.cluster_id",
         "False",
     ),
     _mutant(
         "record a run that has missed a fenced write",
         "was not complete",
-        "workers.once.completion",
+        "jobs.run",
         " and next(self._sent) == next(self._acknowledged)",
         "",
     ),
-    _mutant(
-        "record a run that knew of its loss", "was not complete", "workers.once.completion", "not is_told and ", ""
-    ),
-    _mutant(
-        "record a run although a later one has begun", "late", "workers.once.late_success", "[*is_last, lock]", "[]"
-    ),
+    _mutant("record a run that knew of its loss", "was not complete", "jobs.run", "not is_told and ", ""),
+    _mutant("record a run although a later one has begun", "late", "jobs.caller", "[*is_last, lock]", "[]"),
 )
 
 
