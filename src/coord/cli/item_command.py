@@ -12,7 +12,7 @@ from subprocess import CalledProcessError
 from typing import IO, Final, Self, cast
 
 from coord.cli.guarded_command import environ_under
-from coord.cli.guardian.launcher import BackgroundCommand, CannotRun, CommandExit, cannot_run
+from coord.cli.guardian.launcher import BackgroundCommand, CannotRun, CommandExit, GuardianFailed, cannot_run
 from coord.cli.guardian.process import TAIL_BYTES
 from coord.client.log import LOG
 from coord.client.recipes.workers.queue.aio import Item
@@ -28,7 +28,8 @@ links, and the remaining short escapes."""
 class ItemCommand:
     """Runs the user's command for queue items. `run` may be called from several threads at once.
 
-    If the command cannot be started, the callback `stop` is called, and the error is raised when the `with` block ends.
+    If the command or its guardian cannot be started, the callback `stop` is called, and the error is raised when the
+    `with` block ends.
     """
 
     def __init__(self, command: Sequence[str], stop: Callable[[], object]) -> None:
@@ -87,10 +88,16 @@ class ItemCommand:
             stdin.seek(0)
             item._consumer.error_output = tail.text
             deadline = item._contender.lease_deadline
-            with BackgroundCommand(
-                self._command, environ, item, deadline, stdin, tail.file.fileno(), awaits_leftovers=True
-            ) as guarded:
-                return guarded.wait(lambda: _note_failure(item))
+            try:
+                with BackgroundCommand(
+                    self._command, environ, item, deadline, stdin, tail.file.fileno(), awaits_leftovers=True
+                ) as guarded:
+                    return guarded.wait(lambda: _note_failure(item))
+            except GuardianFailed as error:
+                if not error.stop_signal:
+                    raise
+                # Stopping a whole service often hits a guardian that is just starting. That is no fault of this host.
+                return CommandExit(-error.stop_signal, False, error.stop_signal)
 
 
 def _held(item: BlockingItem) -> Item:

@@ -2,18 +2,20 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import signal
 import subprocess
 import threading
 from contextlib import ExitStack
+from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
 from coord.cli.guarded_command import Stopped, run_guarded
-from coord.cli.guardian import launcher
+from coord.cli.guardian import launcher, process
 from coord.cli.signals import interruptible
 from coord.client.clock import boot_time
 from coord.client.recipes.locks.lease.deadline import LeaseDeadline
@@ -103,3 +105,115 @@ def test_a_signal_to_the_whole_service_counts_before_it_has_reached_this_process
     with interruptible():
         ended = run_guarded(["sh", "-c", "kill -TERM $PPID"], a_session(), None, awaits_leftovers=True)
     assert ended == launcher.CommandExit(0, False, signal.SIGTERM)
+
+
+def failure_of_start(directory: Path) -> launcher.GuardianFailed:
+    """Return the error for a guardian that cannot start, and check that nothing has run or was left open."""
+    open_files = set(Path("/dev/fd").iterdir())
+    with pytest.raises(launcher.GuardianFailed) as failure:
+        run_guarded(["touch", str(directory / "ran")], a_session(), None, awaits_leftovers=True)
+    assert not (directory / "ran").exists()
+    assert set(Path("/dev/fd").iterdir()) <= open_files
+    assert failure.value.text.startswith('"touch" was not run, because the coord process that supervises it could not')
+    assert "start this command again" in failure.value.hint
+    assert failure.value.status == 1
+    return failure.value
+
+
+@pytest.mark.parametrize(
+    ("source", "how", "stop_signal"),
+    [
+        (None, "exited with status 2", 0),
+        ("", "ended at once", 0),
+        ("import a_module_that_was_removed", "exited with status 1", 0),
+        ("import os; os.kill(os.getpid(), 9)", "was killed by signal 9", 0),
+        ("import os; os.kill(os.getpid(), 15)", "was killed by signal 15", signal.SIGTERM),
+    ],
+    ids=["gone", "empty", "broken", "killed", "stopped"],
+)
+def test_a_guardian_that_ends_before_the_command_starts_is_named(
+    source: str | None, how: str, stop_signal: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    script = tmp_path / "guardian.py"
+    if source is not None:
+        script.write_text(source)
+    monkeypatch.setattr(process, "__file__", str(script))
+    failure = failure_of_start(tmp_path)
+    assert failure.text.endswith(f"{script} {how}")
+    assert failure.stop_signal == stop_signal
+
+
+@pytest.mark.parametrize("mode", [None, 0o644, 0o755], ids=["gone", "not executable", "no program"])
+def test_an_interpreter_that_cannot_be_run_is_named(
+    mode: int | None, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    python = tmp_path / "python"
+    if mode is not None:
+        python.touch(mode)
+    monkeypatch.setattr("sys.executable", str(python))
+    failure = failure_of_start(tmp_path)
+    assert str(python) in failure.text
+    assert not failure.stop_signal
+
+
+@pytest.mark.parametrize(
+    ("call", "error"),
+    [
+        ("os.pipe", OSError(errno.EMFILE, "Too many open files")),
+        ("subprocess.Popen", OSError(errno.EAGAIN, "Resource temporarily unavailable")),
+        ("threading.Thread.start", RuntimeError("can't start new thread")),
+    ],
+)
+def test_a_shortage_keeps_the_command_from_starting(
+    call: str, error: Exception, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def refuse(*_: object, **__: object) -> None:
+        raise error
+
+    lock = SimpleNamespace(key=b"a/7", fence=9, lost=threading.Event())
+    lock.lost.set()
+    session = a_session()
+    with interruptible(), monkeypatch.context() as patch:
+        patch.setattr(call, refuse)
+        with pytest.raises(launcher.GuardianFailed) as failure:
+            run_guarded(["touch", str(tmp_path / "ran")], session, lock, awaits_leftovers=True)
+    assert failure.value.text.endswith(str(error))
+    assert not (tmp_path / "ran").exists()
+
+
+def a_guardian_after(change: str, directory: Path) -> str:
+    """Return the path of a copy of the guardian that runs the statement `change` before its `main`."""
+    start = 'if __name__ == "__main__":'
+    (script := directory / "guardian.py").write_text(
+        Path(process.__file__).read_text().replace(start, f"{change}\n{start}")
+    )
+    return str(script)
+
+
+def test_a_guardian_without_a_thread_for_the_error_output_starts_no_command(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(process, "__file__", a_guardian_after("_thread.start_new_thread = None", tmp_path))
+    command = ["touch", str(tmp_path / "ran")]
+    deadline = a_session().lease_deadline
+    with (
+        (tmp_path / "tail").open("wb") as tail,
+        launcher.BackgroundCommand(command, {}, None, deadline, None, tail.fileno(), awaits_leftovers=True) as guarded,
+        pytest.raises(launcher.GuardianFailed),
+    ):
+        guarded.wait()
+
+
+def test_a_guardian_that_dies_while_it_starts_the_command_may_have_run_it(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(process, "__file__", a_guardian_after("_spawn = lambda *_: os._exit(1)", tmp_path))
+    with interruptible(), pytest.raises(CommandError, match="has died") as failure:
+        run_guarded(["true"], a_session(), None, awaits_leftovers=True)
+    assert not isinstance(failure.value, launcher.CannotRun)
+
+
+def test_a_missing_command_is_no_failure_of_the_guardian() -> None:
+    with interruptible(), pytest.raises(launcher.CannotRun) as failure:
+        run_guarded(["/no/such/command"], a_session(), None, awaits_leftovers=True)
+    assert failure.value.text == 'exec: "/no/such/command": no such file or directory'

@@ -79,7 +79,7 @@ class RunningGuardian:
             self.received += data
         line, _, self.received = self.received.partition(b"\n")
         first_word, *numbers = line.decode().split()
-        if first_word != word and first_word in ("exited", "waiting", "signalled"):
+        if first_word != word and first_word in ("starting", "exited", "waiting", "signalled"):
             return self.line(word)
         assert first_word == word
         return [int(number) for number in numbers]
@@ -111,6 +111,7 @@ def test_it_reports_how_the_command_ended() -> None:
 
 def test_it_reports_a_command_that_cannot_be_run() -> None:
     running = RunningGuardian("/nonexistent/command")
+    assert running.line("starting") == []
     assert running.line("failed") == [2]
     assert running.process.wait(WAIT_S) == 0
     running.__exit__(None, None, None)

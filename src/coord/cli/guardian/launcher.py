@@ -11,7 +11,7 @@ import sys
 import threading
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from shutil import which
 from types import TracebackType
@@ -64,6 +64,19 @@ class CannotRun(CommandError):
     """The command could not be started."""
 
 
+class GuardianFailed(CannotRun):
+    """The guardian could not be started, or ended before it started the command. The command has certainly not run."""
+
+    def __init__(self, command: Sequence[str], why: str, stop_signal: int = 0) -> None:
+        super().__init__(
+            f"{quote(command[0])} was not run, because the coord process that supervises it could not start: {why}",
+            hint="if coord or Python was upgraded or removed while this command was running, start this command again; "
+            "otherwise check the limits on processes, memory and open files",
+        )
+        self.stop_signal = stop_signal
+        """The stop signal that ended the guardian before it had set up its handlers, or 0."""
+
+
 def cannot_run(command: Sequence[str], error_number: int = 0) -> CannotRun:
     """Return the error for a command that cannot be started, worded as etcdctl words it."""
     why = os.strerror(error_number).lower() if error_number else "executable file not found in $PATH"
@@ -92,6 +105,8 @@ class GuardedCommand:
 
     `stdin` is as for `subprocess.Popen`. The last bytes of the command's stderr are written to the file descriptor
     `tail`. With `awaits_leftovers`, processes that outlive a command that exits with 0 may take as long as they need.
+
+    Creating it, entering it and `wait` raise `GuardianFailed` if the guardian does not get as far as the command.
     """
 
     def __init__(
@@ -113,7 +128,9 @@ class GuardedCommand:
         self._lock = lock
         self._lease_deadline = lease_deadline
         self._sent_deadline = math.inf if lock is None else lease_deadline.expires_at
-        self._guardians_end, self._control = os.pipe()
+        with self._starting():
+            self._guardians_end, self._control = os.pipe()
+        self._may_have_run = False
         self._group = 0
         self._others: set[int] | None = None
         self._stop_signal = 0
@@ -124,15 +141,18 @@ class GuardedCommand:
         self._send_lock = threading.RLock()  # reentrant: a signal handler may send during another send
 
     def __enter__(self) -> Self:
-        self._report, report = os.pipe()
-        grace_s = safety_margin_s(self._lease_deadline.ttl_s) * _KILL_SHARE + self._lease_deadline.margin_s
-        arguments = [self._guardians_end, report, self._tail, self._sent_deadline, grace_s, int(self._awaits_leftovers)]
-        words = [sys.executable, "-I", "-S", process.__file__, *map(str, arguments), *self._command]
-        self._guardian = self._start(words, (self._guardians_end, report))
-        os.close(self._guardians_end)
-        os.close(report)
-        if self._lock is not None:
-            threading.Thread(target=self._send_deadlines, args=(self._lock,), daemon=True).start()
+        with self._starting(), ExitStack() as guardians_ends, ExitStack() as undo:
+            guardians_ends.callback(os.close, self._guardians_end)
+            undo.callback(self._finish)
+            self._report, report = os.pipe()
+            guardians_ends.callback(os.close, report)
+            undo.callback(os.close, self._report)
+            words = self._guardians_words(report)
+            # The guardian starts last, so that the command cannot be running if another step fails.
+            if self._lock is not None:
+                threading.Thread(target=self._send_deadlines, args=(self._lock,), daemon=True).start()
+            self._guardian = self._start(words, (self._guardians_end, report))
+            undo.pop_all()
         return self
 
     def __exit__(
@@ -141,12 +161,10 @@ class GuardedCommand:
         self._send("lost")
         with suppress(CommandError):
             self.wait()
-        self._reap_guardian()
-        process.set_subreaper(False)
-        with self._send_lock:
-            self._is_over = True
-            os.close(self._control)
-            os.close(self._report)
+        if self._guardian.returncode is None:
+            self._reap_guardian()
+        self._finish()
+        os.close(self._report)
 
     def wait(self, on_failure: Callable[[], object] = lambda: None) -> CommandExit:
         """Wait for the command, and any processes it leaves behind, to end. Raises `CommandError` if it could not run.
@@ -157,6 +175,7 @@ class GuardedCommand:
             return self._ended
         with os.fdopen(self._report, "rb", buffering=0, closefd=False) as report:
             for line in report:
+                self._may_have_run = True
                 word, *texts = line.split()
                 numbers = list(map(int, texts))
                 if word == b"failed":
@@ -175,6 +194,8 @@ class GuardedCommand:
                 elif word == b"exited" and numbers[0]:
                     on_failure()
                 self._forward_typed_signals()
+        if not self._may_have_run:
+            raise self._early_end()
         # The report pipe closed without a final report, so the guardian was killed. The command must not keep running
         # unguarded.
         self._kill_orphans()
@@ -212,6 +233,35 @@ class GuardedCommand:
         finally:
             for number in passed:
                 signal.signal(number, before[number])
+
+    @contextmanager
+    def _starting(self) -> Iterator[None]:
+        """Raise `GuardianFailed` if the system refuses a pipe, a thread (`RuntimeError`), a process or the interpreter.
+
+        A shortage may pass, but nothing is retried here: the lock is held meanwhile, and another host may do better.
+        """
+        try:
+            yield
+        except (OSError, RuntimeError) as error:
+            raise GuardianFailed(self._command, str(error)) from error
+
+    def _guardians_words(self, report: int) -> list[str]:
+        grace_s = safety_margin_s(self._lease_deadline.ttl_s) * _KILL_SHARE + self._lease_deadline.margin_s
+        arguments = [self._guardians_end, report, self._tail, self._sent_deadline, grace_s, int(self._awaits_leftovers)]
+        return [sys.executable, "-I", "-S", process.__file__, *map(str, arguments), *self._command]
+
+    def _early_end(self) -> GuardianFailed:
+        """Return the error for a guardian that has closed its report pipe without writing a line."""
+        code = self._guardian.wait()
+        # A status of 0 says nothing: `wait` also returns it if this process ignores SIGCHLD, as `coord lock` does.
+        how = f"was killed by signal {-code}" if code < 0 else f"exited with status {code}" if code else "ended at once"
+        return GuardianFailed(self._command, f"{process.__file__} {how}", -code if -code in process.STOP_SIGNALS else 0)
+
+    def _finish(self) -> None:
+        process.set_subreaper(False)
+        with self._send_lock:
+            self._is_over = True
+            os.close(self._control)
 
     def _start(self, words: list[str], pipes: Sequence[int]) -> subprocess.Popen[bytes]:
         # Become a subreaper, so that this process inherits the command's processes if the guardian is killed. Remember

@@ -11,6 +11,8 @@ within milliseconds and stays small.
 It reads these lines from the control pipe: `until <deadline>`, `signal <number>`, `typed <number>` for a signal from
 the terminal, and `lost`. It writes these lines to the report pipe:
 
+- `starting`, just before it starts the command. If the pipe closes without this line, the command has certainly not
+  run. A missing `began` does not prove that, because the guardian may be killed while the command already runs.
 - `began <pid>`, or `failed <errno>` and nothing else.
 - `signalled <number>` if it gets a stop signal itself, as when all processes of a service are signalled.
 - `exited <exit code>` if the command exits before the lock is lost. Processes that it left behind may still run.
@@ -196,8 +198,7 @@ class ErrorRelay:
         self._passing = _thread.allocate_lock()
 
     def start(self) -> None:
-        """Start the copying thread. Call this after the command has been spawned with `sink` as its stderr."""
-        os.close(self.sink)
+        """Start the copying thread. Close `sink` once the command has been spawned with it as its stderr."""
         self._keeping.acquire()
         self._passing.acquire()
         _thread.start_new_thread(self._run, ())
@@ -253,15 +254,16 @@ class ErrorRelay:
 
 
 class Job:
-    """A running command, together with all processes that it starts. Raises `OSError` if it cannot be run.
+    """A command, together with all processes that it starts. Call `spawn` first.
 
     In a terminal, the command joins the process group of `coord lock`, so that prompts, pagers and job control work as
     they would without a lock. Without a terminal, or on systems where descendants cannot be listed, it gets its own
     process group.
     """
 
-    def __init__(self, command: list[str], relay: ErrorRelay | None) -> None:
+    def __init__(self, relay: ErrorRelay | None) -> None:
         self.relay = relay
+        self.pid = 0
         self._is_subreaper = set_subreaper(True)
         self._terminal = open_terminal()
         self._callers_group = os.getpgid(os.getppid())
@@ -273,18 +275,21 @@ class Job:
         self.spares_daemons = True
         """Whether to leave alone descendants that have started their own session. A command that exits by itself may
         have been run precisely to start a daemon."""
+
+    def spawn(self, command: list[str]) -> None:
+        """Start the command. Raises `OSError` if it cannot be run."""
         group = self._callers_group if self._is_subreaper and self._terminal is not None else 0
         try:
-            self.pid = _spawn(command, group, relay)
+            self.pid = _spawn(command, group, self.relay)
         except OSError as error:
             if error.errno != errno.ENOEXEC:
                 raise
             # Run a script without a #! line through the shell, as shells, cron and flock do.
-            self.pid = _spawn(["/bin/sh", "-c", 'exec "$0" "$@"', *command], group, relay)
+            self.pid = _spawn(["/bin/sh", "-c", 'exec "$0" "$@"', *command], group, self.relay)
         # The guardian uses the terminal from a background process group, and must not be stopped for that.
         signal.signal(signal.SIGTTOU, signal.SIG_IGN)
-        if relay is not None:
-            relay.start()
+        if self.relay is not None:
+            os.close(self.relay.sink)
 
     @property
     def has_terminated(self) -> bool:
@@ -602,8 +607,14 @@ def main(arguments: list[str]) -> None:
         os.set_inheritable(number, False)
     restore_locale()
     woken = _catch_signals()
+    # Get everything that the guardian needs before the command starts. A limit on threads would otherwise end the
+    # guardian, and leave the command running.
+    job = Job(relay)
+    if relay is not None:
+        relay.start()
+    _write(report, "starting")
     try:
-        job = Job(arguments[6:], relay)
+        job.spawn(arguments[6:])
     except OSError as error:
         _write(report, f"failed {error.errno}")
         return

@@ -9,12 +9,14 @@ import subprocess
 import sys
 from contextlib import ExitStack, suppress
 from itertools import count
+from pathlib import Path
 from random import Random
 
 import pytest
 
 import coord
 from bench.launcher import until
+from coord.cli.guardian import process as guardian
 from tests.cli.runners import SOURCE, clean_environ, node, run_here
 from tests.lifecycle.processes import family_of
 
@@ -54,9 +56,9 @@ class Team(ExitStack):
         assert found == status, err
         return (out + err).decode()
 
-    def work(self, flags, *command):
+    def work(self, flags, *command, program=("-m", "coord")):
         flags += " --ttl=60" * ("--ttl" not in flags)
-        words = [sys.executable, "-m", "coord", "queue", "work", self.name, *flags.split(), "--", *command]
+        words = [sys.executable, *program, "queue", "work", self.name, *flags.split(), "--", *command]
         with (self.directory / "log").open("ab") as log:
             worker = subprocess.Popen(words, cwd=self.directory, env=self.environ, stdout=log, stderr=log)
         self.enter_context(worker)
@@ -286,6 +288,38 @@ def test_a_command_that_cannot_start_ends_the_worker_and_costs_no_attempt(team):
     assert team.work("", "./script").wait(WAIT_S) == 1
     assert team.read("log") == 'Error: exec: "./script": no such file or directory\n'
     assert team.next_attempt() == 1
+
+
+def test_a_guardian_that_is_removed_ends_the_worker_and_costs_no_attempt(team):
+    (copy := team.directory / "guardian.py").write_text(Path(guardian.__file__).read_text())
+    program = f"import coord.cli.guardian.process as one; one.__file__ = {str(copy)!r}; import coord.__main__"
+    team.queue.put(b"rm guardian.py; touch started; until grep -q guardian.py log; do sleep 0.05; done; touch finished")
+    worker = team.work("--concurrency=3 --attempts=1 --grace=1h", "sh", program=("-c", program))
+    team.read("started")
+    for _ in range(5):
+        team.queue.put(b"")
+    assert worker.wait(WAIT_S) == 1
+    assert 'Error: "sh" was not run, because the coord process that supervises it could not start' in team.read("log")
+    assert (team.directory / "finished").exists()
+    assert team.queue.counts().waiting == 5
+    assert [team.next_attempt() for _ in range(5)] == [1] * 5
+
+
+@pytest.mark.parametrize(
+    "line",
+    ["lock NAME", "elect NAME me", "register NAME 127.0.0.1:80", "once NAME --id=a", "once NAME --id=a --at-most-once"],
+)
+def test_other_commands_name_a_guardian_that_cannot_start_and_leave_the_work_to_the_next(team, line, monkeypatch):
+    words = [*line.replace("NAME", team.name).split(), "--ttl=60", "--", "touch", str(team.directory / "ran")]
+    with monkeypatch.context() as patch:
+        patch.setattr(guardian, "__file__", str(team.directory / "gone.py"))
+        status, _, said = run_here(words, team.environ)
+    assert (status, b'Error: "touch" was not run' in said) == (1, True)
+    assert not (team.directory / "ran").exists()
+    assert run_here(words, team.environ)[0] == 0
+    assert (team.directory / "ran").exists()
+    if line == "once NAME --id=a":
+        assert [run.error for run in team.client.runs(team.name)] == ["", "not started"]
 
 
 def test_the_worker_outlasts_a_broken_profile_and_goes_on_as_another_user(team, profiles):

@@ -13,13 +13,13 @@ from coord.cli.command import Command
 from coord.cli.flags import Flag, Parsed, duration_value, text_value
 from coord.cli.global_flags import Settings, cluster_errors
 from coord.cli.guarded_command import Stopped, run_guarded
-from coord.cli.guardian.launcher import check_executable
+from coord.cli.guardian.launcher import GuardianFailed, check_executable
 from coord.cli.signals import TTL, Interrupted, interrupted_waiting, interruptible, ttl_of
 from coord.cli.stdio import show_message
 from coord.cli.waiting import holding
 from coord.client.recipes.session.sync import BlockingSession
 from coord.client.recipes.workers.once.periods import Every
-from coord.client.recipes.workers.once.steps import AlreadyDone, caller_of, class_name, job_of
+from coord.client.recipes.workers.once.steps import AlreadyDone, Caller, caller_of, class_name, job_of
 from coord.client.recipes.workers.once.sync import BlockingRun
 from coord.client.recipes.workers.work.steps import TimeLimitExceeded, Work
 from coord.client.recipes.workers.work.sync import BlockingWorkContext
@@ -63,9 +63,14 @@ def _once(line: Parsed, settings: Settings) -> None:
         try:
             with holding(client, ttl_s, begin, wait_s) as (session, run), _time_limit(run, limit_s) as stop_timer:
                 os.environ["COORD_ONCE_ID"] = run.id
-                ended = run_guarded(
-                    command, session, run, awaits_leftovers=True, signals=signals, on_failure=stop_timer
-                )
+                try:
+                    ended = run_guarded(
+                        command, session, run, awaits_leftovers=True, signals=signals, on_failure=stop_timer
+                    )
+                except GuardianFailed:
+                    # The command has not run, so the next caller may run it, even with `--at-most-once`.
+                    cast("Caller", run._contender).withdraw()
+                    raise
                 if ended.stop_signal:
                     raise Stopped("the command", ended.stop_signal)
         except AlreadyDone:
@@ -107,6 +112,8 @@ def _time_limit(run: BlockingRun, limit_s: float | None) -> Iterator[Callable[[]
 def _describe(error: BaseException) -> str:
     if isinstance(error, Stopped):
         return error.signal_name
+    if isinstance(error, GuardianFailed):
+        return "not started"
     return f"exit status {error.status}" if isinstance(error, CommandError) else class_name(error)
 
 
