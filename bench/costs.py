@@ -42,9 +42,10 @@ from coord.node.node import Node
 from coord.observe.event_spec import Level
 from coord.observe.log import open_log
 from coord.observe.sdnotify import Notifier
-from coord.server import main as server
 from coord.server.monitoring.event_saver import EventSaver
 from coord.server.platform import Platform
+from coord.server.process import Process
+from coord.server.start.sequence import started_process
 from coord.server.tls.self_signed import SelfSignedCertificate, make_none
 from coord.transport.http2 import PREFACE
 from coord.transport.http2.frames import DATA, END_HEADERS, END_STREAM, HEADERS, PING, SETTINGS, WINDOW_UPDATE, frame
@@ -228,7 +229,7 @@ class Loads:
         return load
 
 
-def recover_nodes(stack: ExitStack, clock: MockClock, nodes: dict[int, Node]) -> list[server.Process]:
+def recover_nodes(stack: ExitStack, clock: MockClock, nodes: dict[int, Node]) -> list[Process]:
     """Return the processes of three nodes. Each adds its node to `nodes`, under its client port, when it runs."""
     directory = stack.enter_context(tempfile.TemporaryDirectory(prefix="coord-costs-"))
     ports = {f"n{number}": (free_port(), free_port()) for number in (1, 2, 3)}
@@ -243,7 +244,7 @@ def recover_nodes(stack: ExitStack, clock: MockClock, nodes: dict[int, Node]) ->
         certificate = SelfSignedCertificate(config, make_none)
         saver = EventSaver(log)
         stack.callback(saver.stop)
-        recovered = server._recovered(Platform(config), certificate, log, Notifier.from_environ({}), saver)
+        recovered = started_process(Platform(config), certificate, log, Notifier.from_environ({}), saver)
         process = stack.enter_context(recovered)
 
         def make_node(env: Environment, make: Any = process.make_node, port: int = port) -> Node:
@@ -307,7 +308,7 @@ def main() -> None:
     clock = MockClock(autojump_threshold=0.002)
     nodes = dict[int, Node]()
 
-    async def run(processes: list[server.Process]) -> None:
+    async def run(processes: list[Process]) -> None:
         if (poller := current_poller()) is not None:
             poller.accept_calls()
         async with trio.open_nursery() as nursery:
@@ -329,7 +330,7 @@ def main() -> None:
 
     with ExitStack() as stack:
         # A poller that waits by itself would make the client wait too.
-        stack.enter_context(patch.object(server, "current_poller", lambda: None))
+        stack.enter_context(patch("coord.server.process.current_poller", lambda: None))
         stack.enter_context(patch.object(RealFile, "write_synced", write_without_sync))
         trio.run(run, recover_nodes(stack, clock, nodes), clock=clock)
 

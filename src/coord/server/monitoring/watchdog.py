@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from attrs import define, field
 
-from coord.node.inspect.status import why_stalled
+from coord.node.inspect.stalls import why_stalled
 from coord.node.node import Node
 from coord.observe.log import Log
 from coord.observe.sdnotify import Notifier

@@ -4,7 +4,7 @@ import pytest
 
 from coord.config import load
 from coord.observe.log import RecordingLog
-from coord.server.main import _log_start
+from coord.server.settings import log_settings
 
 
 @pytest.mark.parametrize(
@@ -14,5 +14,5 @@ from coord.server.main import _log_start
 def test_only_a_port_without_certificates_is_called_exposed(url: str, ca: str | None, is_exposed: bool) -> None:
     flags = {"listen-client-urls": url, "cert-file": "c", "key-file": "k", "trusted-ca-file": ca}
     log = RecordingLog()
-    _log_start(load({**flags, "insecure": True}, {}, str), log)
+    log_settings(load({**flags, "insecure": True}, {}, str), log)
     assert log.of("config.bind.exposed") == [{"url": url}] * is_exposed
