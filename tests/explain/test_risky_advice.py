@@ -17,7 +17,7 @@ RISKY = {
     "mvcc/writes/imports.py": ["or use 'coord snapshot restore'"],
     "node/identity/hello_check.py": ["remove it with 'coord member remove", "use 'coord recover' on a member"],
     "node/identity/keyring.py": ["replace it with 'coord invite --replace'"],
-    "node/inspect/status.py": ["replace it, then run", "replace the others, then run"],
+    "node/inspect/readiness_checks.py": ["replace it, then run", "replace the others, then run"],
     "node/startup/auto_rejoin.py": ["run 'coord recover' on one that still has its data"],
     "node/startup/founding.py": ["run 'coord snapshot restore FILE'"],
     "node/startup/restore_guard.py": ["stop this node and use 'coord member remove'"],

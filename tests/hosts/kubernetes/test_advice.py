@@ -18,7 +18,7 @@ from coord.errors import DataDirError
 from coord.hosts.kubernetes.advice import _REMEDIES, Advice
 from coord.hosts.kubernetes.release import Release
 from coord.node.identity.hello_check import Responder, check_hello
-from coord.node.inspect.status import _corrupt_remedy
+from coord.node.inspect.readiness_checks import _corrupt_remedy
 from coord.node.joining.refusals import Refusals
 from coord.node.peers.clone_check import unheard_warning
 from coord.node.peers.replicator import HelloRefused
