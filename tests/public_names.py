@@ -11,8 +11,8 @@ from attrs import fields
 
 import coord
 from coord import api_types, errors, op, testing
+from coord.cli.command_table import root
 from coord.cli.global_flags import GLOBAL_FLAGS
-from coord.cli.main import root
 from coord.config import OPTIONS
 from coord.observe.events import CATALOGUE
 from coord.observe.metrics import Metrics

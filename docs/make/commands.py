@@ -9,9 +9,9 @@ from typing import Final
 import click
 
 from coord.cli.command import Command, Group
+from coord.cli.command_table import root
 from coord.cli.flags import Flag
 from coord.cli.global_flags import GLOBAL_FLAGS
-from coord.cli.main import root
 
 from .markdown import fence, prose, table
 

@@ -15,9 +15,9 @@ import click
 import pytest
 
 import coord
+from coord.cli.command_table import root
 from coord.cli.commands.keys.watch import FLAGS, parse_watch
 from coord.cli.flags import parse
-from coord.cli.main import root
 from coord.client.responses import Health
 from coord.client.sync.client import BlockingClient
 from coord.errors import ConnectionFailed

@@ -7,9 +7,9 @@ import re
 import pytest
 
 from coord.cli.command import Command
+from coord.cli.command_table import COMMANDS, TASKS
 from coord.cli.flags import parse
 from coord.cli.global_flags import GLOBAL_FLAGS
-from coord.cli.main import COMMANDS, TASKS
 from coord.cli.suggestions import ELSEWHERE, Advice, suggest
 from docs.make.commands import page
 from tests.cli.test_command import commands, coord
