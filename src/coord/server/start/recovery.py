@@ -24,7 +24,7 @@ from coord.store.lmdb.memory_map import StoreMap
 from coord.store.store import Store, open_store
 from coord.store.throttle import backup_throttle, snapshot_throttle
 from coord.wal.recovery import Recovery, recover
-from coord.wal.wal import Wal
+from coord.wal.log import Wal
 
 _FULL_COLLECTION_AFTER = 100
 """A full garbage collection runs only after this many collections of the middle generation. With Python's default of
