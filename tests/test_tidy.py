@@ -371,9 +371,11 @@ def test_a_part_of_the_node_imports_only_from_lower_layers() -> None:
     assert not wrong, "\n".join(wrong)
 
 
-def test_no_files_import_each_other() -> None:
+@pytest.mark.parametrize("package", ["coord", "simulators"])
+def test_no_files_import_each_other(package: str) -> None:
     """Imports for types and imports inside functions count too: a `Protocol` ends such a cycle."""
-    names = {f"coord.{module.name}".rstrip("."): module for module in MODULES}
+    modules = MODULES if package == "coord" else read_modules(ROOT / package)
+    names = {f"{package}.{module.name}".rstrip("."): module for module in modules}
     graph = {
         name: {one if one in names else one.rpartition(".")[0] for _, one in imports(module)} - {name}
         for name, module in names.items()

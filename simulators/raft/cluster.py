@@ -34,7 +34,7 @@ class Cluster:
 
     options: SimOptions
     trace: Trace = field(factory=Trace)
-    ledger: Ledger = field(factory=Ledger)
+    ledger: Ledger[Host] = field(factory=Ledger)
     randomness: Random = field(init=False)
     now_us: int = 0
     step: int = 0

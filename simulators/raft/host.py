@@ -27,7 +27,7 @@ NOOP = b"noop"
 class World(Protocol):
     """The surroundings of the hosts. Each call says that something waits, and the world decides when it happens."""
 
-    ledger: Ledger
+    ledger: Ledger[Host]
 
     def send(self, host: Host, message: RaftMessage) -> None:
         """Send a message."""

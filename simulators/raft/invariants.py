@@ -9,8 +9,9 @@ time, `scan` compares everything.
 from __future__ import annotations
 
 from bisect import bisect_left
+from collections import deque
 from collections.abc import Collection, Iterable, Sequence
-from typing import TYPE_CHECKING
+from typing import Generic, Protocol, TypeVar
 from zlib import crc32
 
 from attrs import define, field
@@ -19,10 +20,7 @@ from coord.protocol.peer.messages import AppendReply, RaftMessage, VoteReply, Vo
 from coord.raft.core import Raft
 from coord.raft.types import Configuration, Entry
 from coord.types import Role
-from simulators.raft.disk import Image
-
-if TYPE_CHECKING:
-    from simulators.raft.host import Host
+from simulators.raft.disk import Image, MemberDisk
 
 CONFIGURATION = b"C"
 """Entries with this prefix contain the number of a configuration in the ledger."""
@@ -32,6 +30,26 @@ CLUSTER = b"K"
 
 class Violation(AssertionError):
     """An invariant is broken. The text begins with its name."""
+
+
+class Observed(Protocol):
+    """What the ledger reads of a host, and the counters that it keeps there."""
+
+    member: int
+    disk: MemberDisk
+    raft: Raft | None
+    image: Image
+    to_apply: deque[Entry]
+    installing: Image | None
+    seen_term: int
+    seen_commit: int
+    seen_applied: int
+    lead_term: int
+    handed_index: int
+    handed_commit: int
+
+
+HostT = TypeVar("HostT", bound=Observed)
 
 
 def next_chain(chain: int, term: int, data: bytes) -> int:
@@ -65,10 +83,10 @@ def do_quorums_meet(one: Configuration, other: Configuration) -> bool:
 
 
 @define(eq=False)
-class Ledger:
+class Ledger(Generic[HostT]):
     """All promises of a run. `hosts` are the machines by member."""
 
-    hosts: dict[int, Host] = field(factory=dict)
+    hosts: dict[int, HostT] = field(factory=dict)
     leaders: dict[int, int] = field(factory=dict)
     """I1: the leader of each term."""
     votes: dict[tuple[int, int], int] = field(factory=dict)
@@ -97,7 +115,7 @@ class Ledger:
         """Count an event that should happen sometimes."""
         self.counts[name] = self.counts.get(name, 0) + 1
 
-    def look(self, host: Host, raft: Raft) -> None:
+    def look(self, host: Observed, raft: Raft) -> None:
         """Compare a member with its state before the last step (I6)."""
         log = raft.log
         term = raft.term
@@ -116,7 +134,7 @@ class Ledger:
         if not log.applied <= log.committed <= log.last_index:
             raise Violation(f"I6: {host.member} has applied {log.applied} <= {log.committed} <= {log.last_index}")
 
-    def _leader_is_elected(self, host: Host, raft: Raft) -> None:
+    def _leader_is_elected(self, host: Observed, raft: Raft) -> None:
         term = raft.term
         member = host.member
         log = raft.log
@@ -142,7 +160,7 @@ class Ledger:
         if configuration.is_joint:
             self.count("leader elected in a joint configuration")
 
-    def _commit_is_moved(self, host: Host, raft: Raft) -> None:
+    def _commit_is_moved(self, host: Observed, raft: Raft) -> None:
         log = raft.log
         index = raft.log.committed
         if index < host.seen_commit:
@@ -157,7 +175,7 @@ class Ledger:
         if log.term_at(min(index, known)) != self.terms[min(index, known)] and min(index, known) >= log.base_index:
             raise Violation(f"I5: {host.member} commits another entry {min(index, known)} than was committed before")
 
-    def _leader_commits(self, host: Host, raft: Raft, index: int) -> None:
+    def _leader_commits(self, host: Observed, raft: Raft, index: int) -> None:
         """I7: a quorum of the configuration in force has the entry on disk."""
         term = raft.log.term_at(index)
         if term != raft.term:
@@ -186,7 +204,7 @@ class Ledger:
             if host.disk.term_at(index) == term or max(host.disk.store.index, host.disk.base_index) >= index
         ]
 
-    def entries_are_handed(self, host: Host, raft: Raft, entries: Sequence[Entry]) -> None:
+    def entries_are_handed(self, host: Observed, raft: Raft, entries: Sequence[Entry]) -> None:
         """I3 and I6: check the entries that the core gives to the disk."""
         first = entries[0][0]
         last = entries[-1][0]
@@ -207,7 +225,7 @@ class Ledger:
                 raise Violation(f"I3: two entries {index} of term {term}: {known[index, term]} and {value}")
             before = term
 
-    def commits_are_handed(self, host: Host, entries: Sequence[Entry]) -> None:
+    def commits_are_handed(self, host: Observed, entries: Sequence[Entry]) -> None:
         """I5: committed entries come once each, in order."""
         first = entries[0][0]
         last = entries[-1][0]
@@ -215,7 +233,7 @@ class Ledger:
             raise Violation(f"I5: {host.member} hands {first} … {last} to be applied after {host.handed_commit}")
         host.handed_commit = last
 
-    def entry_is_applied(self, host: Host, index: int, term: int, data: bytes, chain: int) -> None:
+    def entry_is_applied(self, host: Observed, index: int, term: int, data: bytes, chain: int) -> None:
         """I5: all members apply the same entries."""
         if index < len(self.applied):
             if self.applied[index] != (term, chain):
@@ -225,13 +243,13 @@ class Ledger:
         else:
             self.applied.append((term, chain))
 
-    def image_is_taken(self, host: Host, image: Image) -> None:
+    def image_is_taken(self, host: Observed, image: Image) -> None:
         """S6: check the snapshot that a member goes on from."""
         if self.applied[image.index] != (image.term, image.chain):
             raise Violation(f"S6: {host.member} installs a snapshot at {image.index} that is not that state")
         self.count("snapshot installed")
 
-    def state_is_durable(self, host: Host) -> None:
+    def state_is_durable(self, host: Observed) -> None:
         """I2: the term and vote on disk never go back, and there is one vote in a term, despite crashes."""
         state = host.disk.state
         member = host.member
@@ -241,12 +259,12 @@ class Ledger:
                 f"{self.votes[member, state.term]} before"
             )
 
-    def member_is_restarted(self, host: Host, committed: int) -> None:
+    def member_is_restarted(self, host: Observed, committed: int) -> None:
         """S12: a restarted member knows the commit index that was durable, as far as its log was recovered."""
         if committed < min(host.disk.state.commit, host.disk.last_index):
             raise Violation(f"S12: {host.member} starts with commit {committed}; its disk has {host.disk.state.commit}")
 
-    def disk_is_believed(self, host: Host, raft: Raft) -> None:
+    def disk_is_believed(self, host: Observed, raft: Raft) -> None:
         """I7: what the core believes to be durable is on the disk, and no queued write will replace it."""
         if host.installing is not None:
             # The log begins after a snapshot, whose record comes after all queued writes.
@@ -260,7 +278,7 @@ class Ledger:
             if write.entries and write.entries[0][0] <= index:
                 raise Violation(f"I7: {host.member} believes {index} durable, but a queued write replaces it")
 
-    def message_leaves(self, host: Host, message: RaftMessage) -> None:
+    def message_leaves(self, host: Observed, message: RaftMessage) -> None:
         """I7: what a message says is on the disk when the message is sent."""
         kind = type(message)
         if kind is AppendReply:
@@ -271,7 +289,7 @@ class Ledger:
         elif kind is VoteRequest:
             self._candidate_asks(host)
 
-    def _append_is_acknowledged(self, host: Host, message: AppendReply) -> None:
+    def _append_is_acknowledged(self, host: Observed, message: AppendReply) -> None:
         disk = host.disk
         index = message.index
         if index > max(disk.last_index, disk.store.index) or disk.state.term < message.term:
@@ -286,7 +304,7 @@ class Ledger:
         if mine >= 0 and leader.log.base_index <= index <= leader.log.last_index and leader.log.term_at(index) != mine:
             raise Violation(f"I7: {host.member} acknowledges {index} of term {mine}, the leader's is another")
 
-    def _vote_leaves(self, host: Host, message: VoteReply) -> None:
+    def _vote_leaves(self, host: Observed, message: VoteReply) -> None:
         if message.refusal:
             return
         if host.member in host.image.configuration.blank:
@@ -300,7 +318,7 @@ class Ledger:
         if self.votes.get(key) != message.to:
             raise Violation(f"I7: {host.member} votes for {message.to} in term {message.term}, not durably")
 
-    def _candidate_asks(self, host: Host) -> None:
+    def _candidate_asks(self, host: Observed) -> None:
         configuration = host.image.configuration
         if host.member not in configuration.voters | configuration.outgoing or host.member in configuration.blank:
             raise Violation(f"S1, S12: {host.member} campaigns, but is no voter of {configuration}")
@@ -312,7 +330,7 @@ class Ledger:
         for voter, term in [key for key in self.votes if key[0] == member]:
             self.votes[-voter, term] = self.votes.pop((voter, term))
 
-    def read_is_confirmed(self, host: Host, floor: int, index: int) -> None:
+    def read_is_confirmed(self, host: Observed, floor: int, index: int) -> None:
         """I8: a read sees everything that was committed anywhere when it was requested."""
         if index < floor:
             raise Violation(f"I8: a read of {host.member} is served at {index}, {floor} was committed before it began")
@@ -331,7 +349,7 @@ class Ledger:
             return self.configurations[int(data[1:])]
         return None
 
-    def configuration_is_proposed(self, host: Host, raft: Raft, index: int) -> None:
+    def configuration_is_proposed(self, host: Observed, raft: Raft, index: int) -> None:
         """I9: the last configuration is applied, and an entry of the leader's own term is committed (S12)."""
         log = raft.log
         if log.term_at(log.committed) != raft.term:
