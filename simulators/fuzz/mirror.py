@@ -6,14 +6,14 @@ import random
 from base64 import b64decode
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
-from typing import Any, cast
+from typing import cast
 
 from attrs import define, field
 
 from coord.client.connection.endpoints import parse_endpoints
 from coord.command_base.errors import CommandError
 from coord.copying.mirror import engine
-from coord.copying.mirror.changes import TxnLimits
+from coord.copying.mirror.changes import Event, TxnLimits, WatchMessage
 from coord.copying.mirror.checkpoint import CHECKPOINTS, Checkpoint
 from coord.copying.mirror.json_client import Cluster, Json, MirrorError, Stream, text
 from coord.copying.mirror.key_filter import KeyMapping
@@ -100,26 +100,25 @@ class InMemory(Cluster):
         self.watched = since
         yield cast(Stream, self)
 
-    def next(self, timeout_s: float) -> Json | None:
+    def next(self, timeout_s: float) -> WatchMessage | None:
         """See `Stream`."""
         self.before()
         while (revision := self.watched) <= self.newest:
             if revision < self.compacted:
                 raise Compacted("compacted")
             self.watched += 1
-            events: list[Any] = [
-                {"type": "DELETE" if value is None else "PUT", "kv": kv | {"value": text(value or b"")}}
+            events = [
+                Event(revision, key, value)
                 for key, value in self.history[revision].items()
-                if (kv := {"key": text(key), "mod_revision": revision})
                 if value is not None or revision > self.compacted
             ]
             if events:
-                return {"events": events, "header": {"revision": self.newest}}
+                return WatchMessage(self.newest, events)
         return None
 
 
 def begun(source: InMemory, target: InMemory, *, is_replacing: bool = False) -> engine.Mirror:
-    """Return a mirror of all keys that has claimed the target's checkpoint."""
+    """Return a mirror of all keys that has taken over the target's checkpoint."""
     sides = source, target, KeyMapping(b"", b"")
     mirror = engine.Mirror(*sides, TxnLimits(3, MIB), lambda _: None, "m", lambda _: None, is_replacing=is_replacing)
     found = target.get(CHECKPOINTS)

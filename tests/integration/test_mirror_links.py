@@ -217,9 +217,9 @@ def test_grpc_does_all_that_the_gateway_does(two: Two, make: Make) -> None:
     assert two[1].values() == two[0].values()
     two[0].delete("5")
     with mirror.source.watch(b"5", revision + 1) as stream:
-        while not (message := stream.next(TIMEOUT_S) or {}).get("events"):
-            assert message
-    assert [event["type"] for event in message["events"]] == ["DELETE"]
+        while not (message := stream.next(TIMEOUT_S)).events:
+            pass
+    assert [event.value for event in message.events] == [None]
     with pytest.raises(MirrorError, match="requested lease not found"):
         mirror.source.call("lease/revoke", {"ID": "7"})
     with pytest.raises(ResourceExhausted, match="larger than 1 MiB"):

@@ -14,7 +14,7 @@ from coord.client.connection.endpoints import parse_endpoints
 from coord.command_base.errors import CommandError
 from coord.copying.importer.keys import LeaseGranter
 from coord.copying.mirror import engine
-from coord.copying.mirror.changes import TxnLimits
+from coord.copying.mirror.changes import TxnLimits, WatchMessage
 from coord.copying.mirror.checkpoint import Checkpoint
 from coord.copying.mirror.cutover import end_mirror, finish
 from coord.copying.mirror.json_client import Cluster, Connection, Json, MirrorError, Stream, WatchIdle
@@ -101,13 +101,29 @@ def test_a_wrong_request_is_not_repeated() -> None:
 
 def test_a_silent_watch_is_no_failure() -> None:
     def silent() -> Iterator[Json]:
-        yield {"result": {"created": True}}
+        yield {"result": {"header": {"revision": "7"}, "created": True}}
         raise TimeoutError
 
     with closing(Stream("source", parse_endpoints("a")[0], socket.socket(), silent())) as stream:
-        assert stream.next(60) == {"created": True}
+        assert stream.next(60) == WatchMessage(7, [], is_created=True)
         with pytest.raises(WatchIdle):
             stream.next(60)
+
+
+def test_the_events_of_a_watch_are_decoded() -> None:
+    events = [
+        {"kv": {"key": "YQ==", "value": "Yg==", "mod_revision": "5"}},
+        {"kv": {"key": "Yw==", "mod_revision": "6"}},
+        {"kv": {"key": "YQ==", "mod_revision": "6"}, "type": "DELETE"},
+    ]
+    results = [
+        {"header": {"revision": "7"}, **one} for one in ({"events": events, "fragment": True}, {}, {"created": True})
+    ]
+    answers = iter([{"result": one} for one in results])
+    with closing(Stream("source", parse_endpoints("a")[0], socket.socket(), answers)) as stream:
+        messages = [stream.next(60) for _ in results]
+    assert messages[0] == WatchMessage(7, [(5, b"a", b"b"), (6, b"c", b""), (6, b"a", None)], is_fragment=True)
+    assert [one.is_progress for one in messages] == [False, True, False]
 
 
 @define

@@ -6,11 +6,12 @@ import tempfile
 from functools import partial
 
 from coord.command_base.errors import CommandError, file_errors
-from coord.copying.importer.atomic_mirror import AtomicMirror, BatchFailed
+from coord.copying.importer.atomic_mirror import AtomicImport, BatchFailed
 from coord.copying.importer.etcd_snapshot import compare_counts
 from coord.copying.importer.keys import ImportResult, LeaseGranter
 from coord.copying.importer.users import import_users
 from coord.copying.mirror.cutover import finish, leased, locks_left_alone, ttl_s_of
+from coord.copying.mirror.engine import Mirror
 from coord.copying.mirror.json_client import Cluster, Json, MirrorError
 from coord.copying.mirror.retries import Retries
 from coord.errors import PermissionDenied
@@ -51,14 +52,14 @@ def _auth_of_snapshot(source: Cluster) -> StoredAuth:
         return EtcdView(bolt, 1).auth()
 
 
-def cut_over(mirror: AtomicMirror, auth: StoredAuth) -> tuple[int, ImportResult]:
+def cut_over(atomic: AtomicImport, mirror: Mirror, auth: StoredAuth) -> tuple[int, ImportResult]:
     """Copy all that is missing, and compare both sides. Return the revision of the source, and the result."""
     result = ImportResult(is_dry_run=False)
 
     def end() -> int:
         result.notes.clear()
         try:
-            return _end(mirror, auth, result)
+            return _end(atomic, mirror, auth, result)
         except BatchFailed as error:
             # The import's final changes were not confirmed, but may still be applied. Do not retry: they delete the
             # checkpoint key that tracks the import, so a retry could not tell whether this command or another one had
@@ -68,21 +69,21 @@ def cut_over(mirror: AtomicMirror, auth: StoredAuth) -> tuple[int, ImportResult]
     ended = finish(mirror, end)
     result.notes.append(f"Both sides have the same keys and values, at the source's revision {ended.revision}.")
     result.notes += locks_left_alone(mirror)
-    if not compare_counts(mirror.client, result, "source", ended.keys, ended.leases, auth):
+    if not compare_counts(atomic.client, result, "source", ended.keys, ended.leases, auth):
         result.notes.append("Leases have expired since the import, or another client has deleted data in this cluster.")
     result.notes.append("The import is complete. Start your programs with the endpoints of coord.")
     return ended.revision, result
 
 
-def _end(mirror: AtomicMirror, auth: StoredAuth, result: ImportResult) -> int:
+def _end(atomic: AtomicImport, mirror: Mirror, auth: StoredAuth, result: ImportResult) -> int:
     """Import users, roles and leases, and delete the checkpoint, all or nothing. Return the number of leases.
 
     Users are imported only at this last step, because an import never removes a permission or changes a password. An
     earlier copy would keep whatever the source has dropped since.
     """
-    with mirror.batch() as changes:
+    with atomic.batch(mirror) as changes:
         leases = LeaseGranter(changes, partial(ttl_s_of, mirror.source))
-        import_users(mirror.client, changes, auth, result, is_dry_run=False)
+        import_users(atomic.client, changes, auth, result, is_dry_run=False)
         for key, value, lease in leased(mirror):
             leases.need(lease)
             changes.put((key, value, lease))

@@ -28,6 +28,28 @@ class Record(NamedTuple):
     changed: int
 
 
+class Event(NamedTuple):
+    """A change of a key in the source. A `value` of None means a delete."""
+
+    revision: int
+    key: bytes
+    value: bytes | None
+
+
+class WatchMessage(NamedTuple):
+    """A message of the source's watch, sent at the source's `revision`. If `is_fragment`, more of its events follow."""
+
+    revision: int
+    events: Sequence[Event] = ()
+    is_created: bool = False
+    is_fragment: bool = False
+
+    @property
+    def is_progress(self) -> bool:
+        """True if the message only says that the watch has delivered all changes up to `revision`."""
+        return not self.events and not self.is_created
+
+
 @define
 class Tally:
     """What a pass over the source's mirrored keys has seen."""

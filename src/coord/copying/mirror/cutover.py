@@ -92,7 +92,7 @@ def _has_copy(target: Cluster, key: bytes) -> bool:
 
 def ttl_s_of(source: Cluster, lease: int) -> int:
     """Return the TTL with which to recreate a source lease in the target. A lease that has just ended gets 1 second."""
-    return max(int(source.call("lease/timetolive", {"ID": str(lease)}).get("grantedTTL", 0)), 1)
+    return max(source.granted_ttl_s(lease), 1)
 
 
 def end_mirror(mirror: Mirror) -> int:

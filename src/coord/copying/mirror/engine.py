@@ -4,26 +4,29 @@ from __future__ import annotations
 
 import math
 import time
-from base64 import b64decode
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
-from typing import Any, Final, NoReturn
+from itertools import chain, islice
+from typing import Final, NoReturn
 
 from attrs import define, evolve, field, frozen
 
+from coord.client.work_keys.catalog import Catalog
 from coord.command_base.errors import CommandError
 from coord.copying.mirror.changes import (
     Backlog,
     Change,
+    Event,
     Pair,
     Reassembler,
     RevisionChanges,
     Tally,
     TxnLimits,
+    WatchMessage,
     differences,
 )
 from coord.copying.mirror.checkpoint import Checkpoint, Lag
-from coord.copying.mirror.json_client import Cluster, Json, MirrorError, Stream, WatchIdle, text
+from coord.copying.mirror.json_client import Cluster, Json, MirrorError, Stream, WatchIdle, operation_of, write_of
 from coord.copying.mirror.key_filter import KeyMapping, is_skipped
 from coord.copying.mirror.retries import FAILURES_MAX, Result, Retries
 from coord.copying.mirror.verification import TargetCompacted, Verification, refusal, replace_advice
@@ -73,6 +76,11 @@ class Mirror:
     on_progress: Callable[[str], None]
     is_replacing: bool = field(default=False, kw_only=True)
     """Whether the first full copy may overwrite and delete any key of the target, as with `--replace`."""
+    spared: Catalog | None = field(default=None, init=False)
+    """The target's own queues and jobs, whose keys an import must not change. It is None for `coord mirror`."""
+    write_atomically: Callable[[Iterable[list[Change]], int], None] | None = field(default=None, init=False)
+    """Writes groups of changes that are too large for one transaction all or nothing, and moves the checkpoint to the
+    given revision. An import sets this. Without it, such changes are written in parts."""
     lag: Lag = field(init=False, factory=lambda: Lag(time.monotonic(), 0))
     written: int = 0
     """How many changes this process has written."""
@@ -92,11 +100,11 @@ class Mirror:
         self.retries = Retries(self.on_progress, RETRY_PAUSE_S)
 
     def begin(self, checkpoint: Checkpoint, revision: int) -> None:
-        """Verify the target, and then claim the checkpoint for this process, taking over from any earlier mirror.
+        """Verify the target, and then take the checkpoint over for this process, from any earlier mirror.
 
         `revision` is the mod revision of the checkpoint key in the target, or 0 if there is no checkpoint yet. A
-        refusal must come before the claim. Otherwise the next start would take the changes of others for older than the
-        checkpoint, and overwrite them.
+        refusal must come before the takeover. Otherwise the next start would take the changes of others for older than
+        the checkpoint, and overwrite them.
         """
         self._adopt(checkpoint, revision)
         behind_s = max(time.time() - checkpoint.synced_at_s, 0) if checkpoint.synced_at_s else 0
@@ -114,11 +122,16 @@ class Mirror:
 
     def _adopt(self, checkpoint: Checkpoint, revision: int) -> None:
         """Start from an earlier mirror's checkpoint, which was written at the target's `revision`."""
+        if checkpoint.began_at and self.spared is not None and not self.spared.markers:
+            # Earlier runs of this import skipped the keys of the target's own work queues and scheduled jobs, but this
+            # run has none to protect. Reset the recorded position, because only a full comparison of both clusters will
+            # find the skipped keys.
+            checkpoint = evolve(checkpoint.at(0), began_at=0)
         self.checkpoint = checkpoint.at(0) if self.is_replacing else checkpoint
         self._checkpoint_revision = revision
 
     def _catch_up(self) -> None:
-        """Read the checkpoint again before the claim, because the earlier mirror may still be running."""
+        """Read the checkpoint again before the takeover, because the earlier mirror may still be running."""
         resolved = 0
         while True:
             checkpoint, revision = self._stored_checkpoint(self.checkpoint.owner, self.owner)
@@ -132,7 +145,7 @@ class Mirror:
 
     def skips(self, key: bytes) -> bool:
         """Return True for a key that is neither copied, nor compared or deleted in the target."""
-        return is_skipped(key)
+        return is_skipped(key) or (self.spared is not None and self.spared.owner_of(key) is not None)
 
     def is_owners(self, pair: Pair) -> bool:
         """Return True if `pair` is a lock key from the source whose lease is already alive in the target.
@@ -141,9 +154,7 @@ class Mirror:
         that key again.
         """
         key, _, lease = pair
-        if not is_named_after(key, lease):
-            return False
-        return int(self.target.call("lease/timetolive", {"ID": str(lease)}).get("grantedTTL", 0)) > 0
+        return is_named_after(key, lease) and self.target.granted_ttl_s(lease) > 0
 
     def run(self) -> None:
         """Mirror forever. Raises `CommandError` if another mirror takes over, or a cluster refuses a request."""
@@ -283,14 +294,21 @@ class Mirror:
         return differences(self._source_pairs(revision), self._target_pairs(clearance), self.is_owners, self.left_alone)
 
     def _is_untouched(self, verified_at: float) -> bool:
-        """Return True if the target has had no write after `verified_at`, except for the claim of the checkpoint."""
-        claims = self._checkpoint_revision > verified_at
-        return self.target.revision(self.mapping.checkpoint_key) == verified_at + claims
+        """Return True if the target has had no write after `verified_at`, except for the takeover of the checkpoint."""
+        takeovers = self._checkpoint_revision > verified_at
+        return self.target.revision(self.mapping.checkpoint_key) == verified_at + takeovers
 
     def _write_all(self, changes: Iterable[Change], revision: int) -> None:
         """Write the changes in as many transactions as needed. The last one moves the checkpoint to `revision`."""
+        groups = self.txn_limits.fill(changes)
+        if self.write_atomically is not None:
+            first = list(islice(groups, 2))
+            groups = chain(first, groups)
+            if len(first) == 2:
+                self.write_atomically(groups, revision)
+                return
         last: Sequence[Change] = ()
-        for group in self.txn_limits.fill(changes):
+        for group in groups:
             if last:
                 self._write(last, self.checkpoint.at(0))
                 self.retries.served()
@@ -326,7 +344,7 @@ class Mirror:
         whole = self.checkpoint.since - 1
         while stream.endpoint == self.source.endpoint:
             message = stream.next(TICK_S)
-            if may_omit_deletes and not (message and message.get("created")):
+            if may_omit_deletes and not (message is not None and message.is_created):
                 # An etcd before 3.6 silently omits the deletes of a revision that it compacts before the watch delivers
                 # it. Nothing was omitted as long as the last fully copied revision can still be read, so check that.
                 # This raises `Compacted` otherwise.
@@ -335,7 +353,7 @@ class Mirror:
                 self.lag.reached(max(self.lag.newest, self.checkpoint.revision))
             else:
                 self._handle_message(message, reassembler, backlog)
-            if message is None or message.get("events"):
+            if message is None or message.events:
                 self.retries.served()
             whole = max(whole, self.lag.newest if message is None else 0, self.checkpoint.since - 1)
             if (now_s := time.monotonic()) - polled_at_s >= TICK_S:
@@ -344,54 +362,56 @@ class Mirror:
                 self._check_checkpoint()
                 self.on_progress("")
 
-    def _handle_message(self, message: Json, reassembler: Reassembler, backlog: Backlog) -> None:
-        events = message.get("events", ())
-        for step in reassembler.feed(self._changes(events), is_fragment=message.get("fragment", False)):
+    def _handle_message(self, message: WatchMessage, reassembler: Reassembler, backlog: Backlog) -> None:
+        for step in reassembler.feed(self._changes(message.events), is_fragment=message.is_fragment):
             is_begun = step.revision == self.checkpoint.revision
             self._add(step.after(self.checkpoint.part) if is_begun else step, backlog)
         self._drain(backlog)
-        revision = int(message["header"]["revision"])
-        if not events and not message.get("created") and revision > self.checkpoint.revision:
+        if message.is_progress and message.revision > self.checkpoint.revision:
             # Advance the checkpoint on a progress notification too. Otherwise, if the mirrored keys rarely change, a
             # compaction of the source could overtake the checkpoint.
-            self.write((), self.checkpoint.at(revision))
+            self.write((), self.checkpoint.at(message.revision))
 
     def _add(self, step: RevisionChanges, backlog: Backlog) -> None:
-        backlog.add(step)
+        if self.write_atomically is None or self.txn_limits.fitting(step.changes) == len(step.changes):
+            backlog.add(step)
+            return
+        self._drain(backlog)
+        self._write_all(step.changes, step.revision)
+        self.lag.reached(step.revision)
 
     def _drain(self, backlog: Backlog) -> None:
         for batch in backlog.batches():
             self._write(batch.changes, self.checkpoint.at(batch.revision, batch.part))
             self.lag.reached(batch.revision - bool(batch.part))
 
-    def _changes(self, events: Iterable[Any]) -> Iterator[tuple[int, Change]]:
-        for event in events:
-            pair = event["kv"]
-            if not self.skips(key := b64decode(pair["key"])):
-                value = None if event.get("type") == "DELETE" else b64decode(pair.get("value", ""))
-                yield int(pair["mod_revision"]), Change(self.mapping.target_key(key), value)
+    def _changes(self, events: Iterable[Event]) -> Iterator[tuple[int, Change]]:
+        for revision, key, value in events:
+            if not self.skips(key):
+                yield revision, Change(self.mapping.target_key(key), value)
 
     # ---- writes
 
     def _write(self, changes: Sequence[Change], checkpoint: Checkpoint) -> None:
-        self.write([_operation(change) for change in changes], checkpoint)
+        self.write([operation_of(change) for change in changes], checkpoint)
         self.written += len(changes)
 
     def write(self, operations: Sequence[Json], checkpoint: Checkpoint) -> None:
         """Run operations and write the checkpoint in one transaction."""
-        checkpoint = self._dated(checkpoint)
-        put = {"key": text(self.mapping.checkpoint_key), "value": text(checkpoint.to_value())}
-        self._checkpoint_revision = self._guarded([*operations, {"request_put": put}])
+        checkpoint = self.dated(checkpoint)
+        put = write_of(self.mapping.checkpoint_key, checkpoint.to_value())
+        self._checkpoint_revision = self._guarded([*operations, put])
         self.checkpoint = checkpoint
 
-    def _dated(self, checkpoint: Checkpoint) -> Checkpoint:
+    def dated(self, checkpoint: Checkpoint) -> Checkpoint:
+        """Return the checkpoint with the time at which the target was last up to date."""
         return evolve(checkpoint, synced_at_s=int(time.time() - self.lag.seconds(time.monotonic())))
 
     def forget(self) -> None:
         """Delete the checkpoint from the target, which ends the mirror."""
         # Retry the delete directly instead of through `persist`, which rereads the checkpoint key before each retry. If
         # the delete succeeded but its response was lost, that key no longer exists.
-        delete = {"request_delete_range": {"key": text(self.mapping.checkpoint_key)}}
+        delete = write_of(self.mapping.checkpoint_key, None)
         try:
             self.retries.run(lambda: self._guarded([delete]))
         except CheckpointConflict:
@@ -404,24 +424,13 @@ class Mirror:
 
         Raises `CheckpointConflict` if the checkpoint has changed since this process last read or wrote it.
         """
-        key = text(self.mapping.checkpoint_key)
-        guard = {"target": "MOD", "result": "EQUAL", "key": key, "mod_revision": str(self._checkpoint_revision)}
         try:
-            answer = self.target.call("kv/txn", {"compare": [guard], "success": operations})
+            revision = self.target.write_if_unchanged(
+                self.mapping.checkpoint_key, self._checkpoint_revision, operations
+            )
         except ResourceExhausted as error:
             hint = "the nodes of the target need a larger --max-request-bytes"
             raise MirrorError(f"the target cluster refused the changes: {error.text}", hint) from error
-        if not answer.get("succeeded"):
+        if revision is None:
             raise CheckpointConflict
-        return int(answer["header"]["revision"])
-
-
-def _operation(change: Change) -> Json:
-    key = text(change.key)
-    operation: Json = {"request_delete_range": {"key": key}}
-    if change.value is not None:
-        operation = {"request_put": {"key": key, "value": text(change.value)}}
-    if not change.spared_lease:
-        return operation
-    is_no_contender = {"target": "LEASE", "result": "NOT_EQUAL", "key": key, "lease": str(change.spared_lease)}
-    return {"request_txn": {"compare": [is_no_contender], "success": [operation]}}
+        return revision

@@ -26,7 +26,7 @@ from coord.client.connection.endpoints import Endpoint
 from coord.client.connection.profile_file import ProfileFile
 from coord.client.core.retry import TRANSIENT_LIMITS
 from coord.command_base.errors import LOGIN_FROM_ENVIRONMENT, CommandError, describe_error
-from coord.copying.mirror.changes import Pair, Record
+from coord.copying.mirror.changes import Change, Event, Pair, Record, WatchMessage
 from coord.errors import ApiError, Code, Compacted, Kind, ResourceExhausted, kind_of
 from coord.limits import MIB
 from coord.transport.tls.context import Tls
@@ -225,6 +225,16 @@ class Cluster:
         for pair in self.call("kv/range", {"key": text(key), "revision": str(revision)}).get("kvs", ()):
             return a2b_base64(pair.get("value", "")), int(pair["mod_revision"])
         return None
+
+    def granted_ttl_s(self, lease: int) -> int:
+        """Return the TTL with which a lease was granted, or 0 if there is no such lease."""
+        return int(self.call("lease/timetolive", {"ID": str(lease)}).get("grantedTTL", 0))
+
+    def write_if_unchanged(self, key: bytes, revision: int, operations: Sequence[Json]) -> int | None:
+        """Run operations if `key` was last changed at `revision`. Return the new revision, or None if it was not."""
+        guard = {"target": "MOD", "result": "EQUAL", "key": text(key), "mod_revision": str(revision)}
+        answer = self.call("kv/txn", {"compare": [guard], "success": operations})
+        return int(answer["header"]["revision"]) if answer.get("succeeded") else None
 
     def pairs(self, prefix: bytes, revision: int = 0, *, keys_only: bool = False) -> Iterator[Pair]:
         """Yield the pairs with a prefix in the order of their keys, page by page."""
@@ -461,8 +471,8 @@ class Stream:
         self._thread = threading.Thread(target=self._read, daemon=True)
         self._thread.start()
 
-    def next(self, timeout_s: float) -> Json | None:
-        """Return the next message, or None if there is none in time.
+    def next(self, timeout_s: float) -> WatchMessage | None:
+        """Return the next message of a watch, or None if there is none in time.
 
         Raises `Compacted` if the next revisions are gone, `WatchIdle`, and `MirrorError` if the watch has ended.
         """
@@ -480,7 +490,9 @@ class Stream:
         if result.get("canceled"):
             refusal = ApiError(str(result.get("cancel_reason", "no reason given")))
             raise self._failure("refused the watch", refusal) from refusal
-        return result
+        events = [_event(one) for one in result.get("events", ())]
+        revision = int(result["header"]["revision"])
+        return WatchMessage(revision, events, bool(result.get("created")), bool(result.get("fragment")))
 
     def blobs(self) -> Iterator[bytes]:
         """Yield the chunks of a snapshot. Raises `MirrorError` if it breaks off."""
@@ -533,6 +545,29 @@ def text(data: bytes) -> str:
 def interval(prefix: bytes) -> Json:
     """Return the `key` and `range_end` fields of a request for all keys with this prefix."""
     return {"key": text(prefix or b"\0"), "range_end": text(prefix_end(prefix))}
+
+
+def write_of(key: bytes, value: bytes | None) -> Json:
+    """Return the operation of a transaction that puts a key, or deletes it if `value` is None."""
+    if value is None:
+        return {"request_delete_range": {"key": text(key)}}
+    return {"request_put": {"key": text(key), "value": text(value)}}
+
+
+def operation_of(change: Change) -> Json:
+    """Return the operation of a transaction that applies a change, unless its key holds or waits for a lock (S56)."""
+    write = write_of(change.key, change.value)
+    if not change.spared_lease:
+        return write
+    lease = str(change.spared_lease)
+    is_no_contender = {"target": "LEASE", "result": "NOT_EQUAL", "key": text(change.key), "lease": lease}
+    return {"request_txn": {"compare": [is_no_contender], "success": [write]}}
+
+
+def _event(wire: Json) -> Event:
+    pair = wire["kv"]
+    value = None if wire.get("type") == "DELETE" else a2b_base64(pair.get("value", ""))
+    return Event(int(pair["mod_revision"]), a2b_base64(pair["key"]), value)
 
 
 def _body(response: HTTPResponse, bytes_max: int) -> bytes:

@@ -7,7 +7,7 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 
 from attrs import define, evolve, field
 
@@ -30,8 +30,6 @@ from coord.copying.mirror.metrics import served
 from coord.copying.mirror.preflight import starting_checkpoint
 from coord.limits import MAX_TXN_OPS_DEFAULT, MIB
 from coord.text.shell import for_shell
-
-Kind = TypeVar("Kind", bound=Mirror)
 
 _JUST_NOW_S: Final = 5.0
 """If no revision is missing, a lag of up to this many seconds is still reported as "up to date". The source is polled
@@ -99,9 +97,12 @@ def resolve_batch_in(target: Settings, lease: int) -> None:
 
 @contextmanager
 def started_mirror(
-    make: Callable[[str, Callable[[str], None]], Kind], line: Parsed, printer: Printer
-) -> Iterator[Kind]:
-    """Create a mirror, let it take over the checkpoint of any earlier run, and yield it.
+    make: Callable[[str, Callable[[str], None]], Mirror],
+    line: Parsed,
+    printer: Printer,
+    begin: Callable[[Mirror, Checkpoint, int], None] = Mirror.begin,
+) -> Iterator[Mirror]:
+    """Create a mirror, let `begin` take over the checkpoint of any earlier run, and yield it.
 
     `line` supplies the flags `--replace`, `--insecure` and `--interval`.
     """
@@ -111,20 +112,21 @@ def started_mirror(
     progress.mirror = mirror
     mirror.is_replacing = line.on("replace")
 
-    def begin() -> None:
+    def start() -> None:
         found = mirror.target.get(mirror.mapping.checkpoint_key)
         if found and (lease := Checkpoint.from_value(found[0]).batch):
             mirror.resolve_batch(lease)
         sides = mirror.source, mirror.target, mirror.mapping
-        mirror.begin(
-            *starting_checkpoint(*sides, owner, is_replacing=mirror.is_replacing, is_insecure=line.on("insecure"))
+        begin(
+            mirror,
+            *starting_checkpoint(*sides, owner, is_replacing=mirror.is_replacing, is_insecure=line.on("insecure")),
         )
 
     try:
         # Call each cluster once without retries, because a failure at this point usually means a wrong address.
         mirror.target.get(mirror.mapping.checkpoint_key)
         mirror.source.revision(mirror.mapping.source)
-        mirror.retries.run(begin)
+        mirror.retries.run(start)
         yield mirror
     except ValueError as error:
         raise CommandError(str(error)) from None

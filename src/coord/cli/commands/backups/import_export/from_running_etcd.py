@@ -15,11 +15,11 @@ from coord.cli.output.printer import Report
 from coord.cli.stdio import show, show_message
 from coord.client.connection.name import client_name
 from coord.command_base.errors import bad_arguments
-from coord.copying.importer.atomic_mirror import AtomicMirror
+from coord.copying.importer.atomic_mirror import AtomicImport
 from coord.copying.importer.etcd_snapshot import check_protected
 from coord.copying.importer.running_etcd import call_as_root, cut_over, read_auth
 from coord.copying.mirror.changes import TxnLimits
-from coord.copying.mirror.engine import RETRY_PAUSE_S
+from coord.copying.mirror.engine import RETRY_PAUSE_S, Mirror
 from coord.copying.mirror.key_filter import KeyMapping
 from coord.copying.mirror.retries import Retries
 from coord.limits import MAX_TXN_OPS_DEFAULT, MIB
@@ -47,14 +47,15 @@ def import_running(line: Parsed, settings: Settings) -> None:
             check_protected(client, auth, is_insecure=line.on("insecure"))
             limits = TxnLimits(MAX_TXN_OPS_DEFAULT - 1, MIB)
             resolve = partial(resolve_batch_in, settings)
-            make = partial(AtomicMirror, source, target, KeyMapping(b"", b""), limits, resolve, client=client)
-            make = partial(make, notify=show_message, spared_until=partial(spared, client, line))
-            with started_mirror(make, line, printer) as mirror:
+            make = partial(Mirror, source, target, KeyMapping(b"", b""), limits, resolve)
+            atomic = AtomicImport(client, show_message, partial(spared, client, line))
+            with started_mirror(make, line, printer, atomic.begin) as mirror:
+                assert mirror.spared is not None
                 left_alone = set(mirror.spared.markers.values())
                 for text in left_alone_lines(left_alone):
                     show_message(text)
                 if line.on("finish"):
-                    revision, result = cut_over(mirror, auth)
+                    revision, result = cut_over(atomic, mirror, auth)
                     summary = {"revision": revision, **result.counts, **left_alone_fields(left_alone)}
                     show(printer.report(Report("import", (), (), summary, result.notes)))
                 else:
