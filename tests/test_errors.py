@@ -104,7 +104,7 @@ def round_trip(error: CoordError, way: Callable[[Any], Any]) -> None:
 
 
 def test_the_tested_errors_include_every_class_of_the_module() -> None:
-    of_the_module = {kind for kind in vars(errors).values() if isinstance(kind, type) and issubclass(kind, Exception)}
+    of_the_module = {kind for kind in vars(errors).values() if isinstance(kind, type) and issubclass(kind, CoordError)}
     assert of_the_module <= set(error_classes())
     assert len(of_the_module) >= 40
 

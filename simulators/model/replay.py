@@ -12,6 +12,7 @@ from typing import Any
 from attrs import define, field, frozen
 
 from coord.codec import decode
+from coord.errors import LogDivergence
 from coord.mvcc.auth.store import SYSTEM
 from coord.protocol.entries import decode_entry, read_writes
 from coord.protocol.features import (
@@ -26,7 +27,7 @@ from coord.protocol.features import (
 )
 from coord.protocol.ops import AUTH_CHANGES, IMPORTING, NOOP_COUNT, NOOP_VERSION, EntryKind, Op, Resolved
 from coord.protocol.write_batches import writes_of
-from coord.testing.checks.ledger import Ledger, LogDivergence
+from coord.testing.checks.ledger import Ledger
 from simulators.model.auth import ROOT, Users, leases_written, require
 from simulators.model.imports import Imports
 from simulators.model.quotas import Quotas

@@ -13,12 +13,11 @@ from typing import Any, Final
 import bcrypt
 import trio
 
-from coord.errors import ApiError
+from coord.errors import ApiError, ConnectionLost
 from coord.mvcc.auth.store import ROOT, AuthStore
 from coord.protocol.features import OLDEST, USERS
 from coord.protocol.ops import OldPassword, Op
 from coord.testing.cluster import Cluster
-from coord.testing.sim.connection import ConnectionLost
 from coord.types import PermissionType
 from simulators.nodes.clients import EVERYTHING, Caller, World
 from simulators.nodes.etcd_connection import WRITES

@@ -17,12 +17,11 @@ from typing import Any, Final
 import trio
 from attrs import define, field
 
-from coord.errors import AnswerGone, ApiError, Behind, ClientExpired, Code, OutcomeUnknown, Unavailable
+from coord.errors import AnswerGone, ApiError, Behind, ClientExpired, Code, ConnectionLost, OutcomeUnknown, Unavailable
 from coord.mvcc.auth.store import ROOT, Login, is_auth_error
 from coord.protocol.ops import Method, Op
 from coord.testing.checks.history import History, Kind, Operation, WatchEnd, WatchRecord
 from coord.testing.cluster import Member
-from coord.testing.sim.connection import ConnectionLost
 from simulators.checks.auth import Access
 from simulators.checks.locks import Fenced, Holding
 from simulators.nodes.authors import Authorship, NamedConnection

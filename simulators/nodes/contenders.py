@@ -10,11 +10,10 @@ import trio
 
 from coord.client.client import Client
 from coord.client.recipes.session.aio import Session
-from coord.errors import ApiError, CoordError, LockTimeout, LockUnreachable
+from coord.errors import ApiError, ConnectionLost, CoordError, LockTimeout, LockUnreachable
 from coord.mvcc.auth.store import ROOT
 from coord.protocol.ops import Op
 from coord.testing.cluster import Cluster
-from coord.testing.sim.connection import ConnectionLost
 from simulators.checks.locks import Holding
 from simulators.nodes.auth import ROOT_PASSWORD
 from simulators.nodes.clients import Caller

@@ -11,8 +11,8 @@ from urllib.parse import unquote
 import trio
 from attrs import define, field
 
+from coord.errors import ConnectionLost
 from coord.testing.memory_links import MemoryLink
-from coord.testing.sim.connection import ConnectionLost
 from coord.testing.sim.network import Endpoint
 from coord.transport.http2 import frames
 from coord.transport.http2.hpack import HeaderTable

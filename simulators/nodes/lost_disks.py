@@ -8,10 +8,9 @@ from typing import Final
 
 import trio
 
-from coord.errors import ApiError
+from coord.errors import ApiError, ConnectionLost
 from coord.protocol.ops import Method
 from coord.testing.cluster import Cluster, State
-from coord.testing.sim.connection import ConnectionLost
 from coord.testing.sim.node import peer_url
 from simulators.nodes.convergence import upgrade
 from simulators.nodes.faults import Fault, Nemesis

@@ -7,13 +7,12 @@ from typing import Any, Final, NamedTuple
 
 import trio
 
-from coord.errors import ApiError
+from coord.errors import ApiError, ConnectionLost
 from coord.mvcc.machine import StateMachine, read_entry
 from coord.protocol.entries import proposed_at_ms
 from coord.protocol.features import REVISION_TIMES
 from coord.protocol.ops import Method, Op
 from coord.testing.checks.ledger import Ledger
-from coord.testing.sim.connection import ConnectionLost
 from simulators.model.replay import Replay
 from simulators.model.store import Model
 from simulators.nodes.clients import Caller

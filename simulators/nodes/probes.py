@@ -13,11 +13,10 @@ from attrs import define, field
 from coord.client.client import Client
 from coord.client.recipes.session.aio import Session
 from coord.client.watch import Watch
-from coord.errors import ApiError, CoordError
+from coord.errors import ApiError, ConnectionLost, CoordError
 from coord.mvcc.auth.store import ROOT, is_auth_error
 from coord.node.node import Node
 from coord.testing.cluster import Cluster
-from coord.testing.sim.connection import ConnectionLost
 from simulators.checks.progress import DEAD_TTL, LEASE, LOCK, NEAR, READ, SESSION, TTL, WATCH, ProgressChecker
 from simulators.nodes.auth import ROOT_PASSWORD
 

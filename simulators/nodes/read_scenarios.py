@@ -8,11 +8,10 @@ from typing import Final
 
 import trio
 
-from coord.errors import ApiError
+from coord.errors import ApiError, ConnectionLost
 from coord.protocol.ops import Method, Op
 from coord.testing.checks.history import WatchEnd, WatchRecord
 from coord.testing.cluster import Cluster
-from coord.testing.sim.connection import ConnectionLost
 from simulators.nodes.operator import Operator
 
 _LIVING: Final = 7

@@ -17,7 +17,7 @@ import trio
 from attrs import define, evolve, field, frozen
 
 from coord.disk import RealDisk
-from coord.errors import ApiError, DamageError, DataDirError, NodeError
+from coord.errors import ApiError, ConnectionLost, DamageError, DataDirError, NodeError
 from coord.mvcc.revisions.restore import JUMP
 from coord.node.successors.succession import ClusterStopped
 from coord.protocol.entries import decode_entry
@@ -31,7 +31,6 @@ from coord.store.snapshot.contents import inspect
 from coord.testing.checks.ledger import Ledger
 from coord.testing.cluster import Cluster, State
 from coord.testing.deterministic import process
-from coord.testing.sim.connection import ConnectionLost
 from coord.testing.sim.node import SimHost, peer_url
 from simulators.model.replay import Replay, ReplayModel, replay
 from simulators.nodes.clients import Caller

@@ -15,11 +15,10 @@ from typing import Final
 import trio
 
 from coord.codec import decode
-from coord.errors import ApiError
+from coord.errors import ApiError, ConnectionLost
 from coord.protocol.ops import Method, PeerFrame
 from coord.testing.cluster import Cluster
 from coord.testing.memory_links import MemoryLink
-from coord.testing.sim.connection import ConnectionLost
 from coord.testing.sim.node import SimHost
 from simulators.nodes.operator import Operator
 

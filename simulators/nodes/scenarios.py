@@ -12,7 +12,7 @@ from typing import Any, Final
 import trio
 
 from coord.codec import encode
-from coord.errors import ApiError, DataDirError
+from coord.errors import ApiError, ConnectionLost, DataDirError
 from coord.protocol.entries import encode_entry
 from coord.protocol.ops import PEER_SUBPROTOCOL, EntryKind, Method, Op
 from coord.protocol.peer.frames import encode_frame
@@ -20,7 +20,6 @@ from coord.protocol.peer.hello import Purpose, Welcome, decode_answer, encode_he
 from coord.protocol.peer.messages import AppendReply
 from coord.testing.cluster import Cluster, State, open_cluster
 from coord.testing.deterministic import run_seeded
-from coord.testing.sim.connection import ConnectionLost
 from coord.testing.sim.node import peer_url
 from simulators.nodes.clones import clone_machine, run_clone
 from simulators.nodes.convergence import hash_of

@@ -12,11 +12,11 @@ from functools import partial
 from types import SimpleNamespace
 from typing import Any
 
+from coord.errors import BusyError
 from coord.loops.current import current_loop
 from coord.loops.loop import Scope
 from coord.loops.on_asyncio.loop import ASYNCIO as OF_ASYNCIO
 from coord.loops.on_threads.scheduler import Cancelled
-from coord.loops.primitives import BusyError
 from simulators.loops.virtual import run_on_asyncio, run_on_threads
 
 

@@ -11,10 +11,11 @@ from typing import Any
 
 import pytest
 
+from coord.errors import BusyError
 from coord.loops.current import current_loop
 from coord.loops.loop import Loop
 from coord.loops.on_threads.scheduler import STALE_TIMERS, Scheduler
-from coord.loops.primitives import BusyError, ClosedError
+from coord.loops.primitives import ClosedError
 from simulators.loops.virtual import VirtualScheduler, run_on_threads
 
 

@@ -24,7 +24,7 @@ from attrs import asdict
 
 import coord
 from bench.launcher import until
-from coord.testing.checks.ledger import LogDivergence
+from coord.errors import LogDivergence
 from scripts.needs import ROOT
 from tests.clients import tools
 from tests.integration.cluster import NodeProcess

@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from coord.errors import LogDivergence
 from coord.protocol.entries import (
     NOTHING,
     Frame,
@@ -21,7 +22,7 @@ from coord.protocol.entries import (
 )
 from coord.protocol.ops import EntryKind, Op, Resolved
 from coord.protocol.write_batches import encode_body
-from coord.testing.checks.ledger import Ledger, LogDivergence
+from coord.testing.checks.ledger import Ledger
 from coord.wal.archive.file import EntryChunk, Origin, encode_chunk, encode_head
 
 from .persisted import UnusableLog, persisted_requests, read_archives

@@ -7,12 +7,12 @@ from typing import Any
 import pytest
 
 from coord.codec import encode
-from coord.errors import FailedPrecondition, OutcomeUnknown
+from coord.errors import FailedPrecondition, LogDivergence, OutcomeUnknown
 from coord.mvcc.auth.store import SYSTEM
 from coord.protocol.entries import Frame, WritesHeader, encode_writes
 from coord.protocol.ops import Op
 from coord.testing.checks.history import Kind, Operation, Outcome
-from coord.testing.checks.ledger import Ledger, LogDivergence
+from coord.testing.checks.ledger import Ledger
 from simulators.model.replay import replay
 from tests.simulation.histories import PerfectServer, perfect
 

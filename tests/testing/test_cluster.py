@@ -7,11 +7,10 @@ from functools import partial
 import pytest
 import trio
 
-from coord.errors import ApiError, DataLoss, FailedPrecondition, OutcomeUnknown
+from coord.errors import ApiError, ConnectionLost, DataLoss, FailedPrecondition, OutcomeUnknown
 from coord.protocol.ops import AlarmAction, Op
 from coord.testing.cluster import Cluster, State, open_cluster
 from coord.testing.deterministic import run_seeded
-from coord.testing.sim.connection import ConnectionLost
 from coord.types import AlarmType
 from simulators.nodes.convergence import state_of
 from simulators.nodes.scenarios import SCENARIOS, SIZES, others, play

@@ -23,10 +23,6 @@ class ClosedError(Exception):
     """A file was closed while a task waited for it."""
 
 
-class BusyError(RuntimeError):
-    """Raised if a second task waits on a socket, link or watch that allows only one waiting task at a time."""
-
-
 class NoBusyPoll:
     """A `BusyPoll` that does nothing, for the event loops that never busy-poll."""
 

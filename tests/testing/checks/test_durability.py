@@ -8,12 +8,13 @@ from collections.abc import Callable
 import pytest
 from attrs import define, field
 
+from coord.errors import NotDurable
 from coord.loops.on_trio import TRIO
 from coord.protocol.ops import PEER_SUBPROTOCOL
 from coord.protocol.peer.frames import encode_frame
 from coord.protocol.peer.messages import AppendReply, PeerMessage, VoteReply
 from coord.raft.types import Configuration, HardState
-from coord.testing.checks.durability import DurabilityChecker, DurableLog, NotDurable
+from coord.testing.checks.durability import DurabilityChecker, DurableLog
 from coord.testing.cluster import Cluster
 from coord.testing.memory_links import MemoryWire
 from coord.testing.sim.disk import SimDisk

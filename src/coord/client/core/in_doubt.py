@@ -3,13 +3,7 @@
 from __future__ import annotations
 
 from coord import errors
-
-
-class RefusedInDoubt(errors.OutcomeUnknown):
-    """A write may have been applied, but its retry was refused, so the client cannot find out whether it was.
-
-    It is no instance of the refusal's class, whose handlers may assume that nothing was changed.
-    """
+from coord.errors import RefusedInDoubt as RefusedInDoubt  # pickles of 1.0 look for it here
 
 
 def refused_in_doubt(refusal: Exception) -> RefusedInDoubt:

@@ -8,21 +8,13 @@ from asyncio.proactor_events import BaseProactorEventLoop
 from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any, Final
 
+from coord.errors import BusyError
 from coord.loops.loop import Loop
 from coord.loops.on_asyncio.files import AsyncioPoller, notify_closing, wait_readable, wait_writable
 from coord.loops.on_asyncio.nursery import Nursery, is_cancelled
 from coord.loops.on_asyncio.scopes import Scope, current_task, forget, is_cancel_pending, wait, wake
 from coord.loops.on_asyncio.tasks import start_task
-from coord.loops.primitives import (
-    ABORT_FAILED,
-    ABORT_SUCCEEDED,
-    BusyError,
-    ClosedError,
-    Event,
-    Lock,
-    ParkingLot,
-    abort_at_once,
-)
+from coord.loops.primitives import ABORT_FAILED, ABORT_SUCCEEDED, ClosedError, Event, Lock, ParkingLot, abort_at_once
 from coord.loops.real_timers import with_real_timers
 from coord.loops.resumes import reporting_resumes
 from coord.system import real_time

@@ -8,7 +8,8 @@ import time
 from collections.abc import Callable
 from typing import Any, Final, Protocol
 
-from coord.loops.primitives import ABORT_SUCCEEDED, BusyError, ClosedError, NoBusyPoll
+from coord.errors import BusyError
+from coord.loops.primitives import ABORT_SUCCEEDED, ClosedError, NoBusyPoll
 from coord.system import forks
 
 _READ: Final = getattr(select, "POLLIN", 1)

@@ -6,19 +6,11 @@ from collections.abc import Callable, Coroutine
 from functools import partial
 from typing import Any
 
+from coord.errors import BusyError
 from coord.loops.loop import Loop
 from coord.loops.on_threads.scheduler import Cancelled, Scheduler
 from coord.loops.on_threads.scopes import Nursery, Scope
-from coord.loops.primitives import (
-    ABORT_FAILED,
-    ABORT_SUCCEEDED,
-    BusyError,
-    ClosedError,
-    Event,
-    Lock,
-    ParkingLot,
-    abort_at_once,
-)
+from coord.loops.primitives import ABORT_FAILED, ABORT_SUCCEEDED, ClosedError, Event, Lock, ParkingLot, abort_at_once
 
 
 class _Pauses:

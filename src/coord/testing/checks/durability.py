@@ -17,7 +17,7 @@ from typing import Final, Protocol
 
 from attrs import define, field
 
-from coord.errors import DecodeError
+from coord.errors import DecodeError, NotDurable
 from coord.limits import WAL_BLOCK_BYTES
 from coord.protocol.ops import PEER_SUBPROTOCOL
 from coord.protocol.peer.frames import decode_frame
@@ -29,10 +29,6 @@ from coord.wal.batch import Batch, read_batch
 from coord.wal.segment import read_header, segment_number
 
 _WAL: Final = Path("/data/wal")
-
-
-class NotDurable(AssertionError):
-    """A member voted, acknowledged or committed something that a power failure could still erase from the disks."""
 
 
 @define(eq=False)

@@ -4,11 +4,8 @@ from __future__ import annotations
 
 from attrs import define, field
 
+from coord.errors import LogDivergence
 from coord.protocol.features import NEWEST
-
-
-class LogDivergence(AssertionError):
-    """Two members committed different entries at one index, or an entry is missing below a committed one."""
 
 
 @define

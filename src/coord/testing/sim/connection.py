@@ -15,7 +15,8 @@ import trio
 from attrs import define, field
 
 from coord.codec import decode
-from coord.errors import ApiError, CoordError
+from coord.errors import ApiError
+from coord.errors import ConnectionLost as ConnectionLost  # pickles of 1.0 look for it here
 from coord.mvcc.auth.store import ANONYMOUS, Login
 from coord.node.core.ports import NodePort
 from coord.node.node import Node
@@ -24,10 +25,6 @@ from coord.protocol.write_batches import encode_body
 from coord.testing.checks.history import WatchEnd, WatchEvents, WatchProgress, WatchRecord
 
 DELAY_S_MAX = 0.002
-
-
-class ConnectionLost(CoordError):
-    """The simulated node's process ended during the call, or was not running."""
 
 
 class Process(Protocol):
