@@ -217,3 +217,31 @@ def test_a_missing_command_is_no_failure_of_the_guardian() -> None:
     with interruptible(), pytest.raises(launcher.CannotRun) as failure:
         run_guarded(["/no/such/command"], a_session(), None, awaits_leftovers=True)
     assert failure.value.text == 'exec: "/no/such/command": no such file or directory'
+
+
+def test_a_guardian_that_has_not_started_needs_no_thread_to_be_reaped(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The error of a refused thread would replace `GuardianFailed`, and cost the item an attempt."""
+    monkeypatch.setattr(process, "__file__", str(tmp_path / "gone.py"))
+    monkeypatch.setattr(launcher, "threading", SimpleNamespace(RLock=threading.RLock))
+    guarded = launcher.BackgroundCommand(["true"], {}, None, a_session().lease_deadline, None, awaits_leftovers=True)
+    with pytest.raises(launcher.GuardianFailed), guarded:
+        guarded.wait()
+
+
+def test_the_guardian_gets_the_margins_and_a_failed_start_leaves_no_subreaper(monkeypatch: pytest.MonkeyPatch) -> None:
+    arguments: list[str] = []
+    settings: list[bool] = []
+
+    def refuse(words: list[str], **_: object) -> None:
+        arguments.extend(words[4:])
+        raise OSError(errno.ENOMEM, "Cannot allocate memory")
+
+    monkeypatch.setattr(subprocess, "Popen", refuse)
+    monkeypatch.setattr(process, "set_subreaper", settings.append)
+    session: Any = SimpleNamespace(lease_deadline=SimpleNamespace(ttl_s=10, margin_s=20))
+    with pytest.raises(launcher.GuardianFailed):
+        run_guarded(["true"], session, None, awaits_leftovers=True)
+    assert float(arguments[4]) == pytest.approx(20.8)
+    assert settings == [True, False]
