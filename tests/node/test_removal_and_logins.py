@@ -14,7 +14,7 @@ from coord.mvcc.auth.store import SYSTEM, Login
 from coord.node.clients import tokens
 from coord.node.membership.abandoned_joins import SILENCE_S, AbandonedJoins
 from coord.node.snapshots.receiver import SnapshotRejectedError
-from coord.protocol.access.invites import Token, claim_hash
+from coord.protocol.access.invites import Token, join_secret_hash
 from coord.protocol.ops import Method, Op
 from coord.protocol.peer.messages import Call
 from coord.testing.sim.node import SimClient, peer_url
@@ -211,7 +211,7 @@ def test_only_the_silent_learner_of_an_expired_token_is_removed():
         for name, life_s in (("abandoned", 10), ("running", 10), ("early", 900), ("by-hand", 10)):
             record = Token(name, now + life_s, b"", b"", [], 0).record(1)
             await client.write(Op.ROLE_ADD, [record])
-            await client.write(Op.USER_ADD, [record, claim_hash("claim", peer_url(name))])
+            await client.write(Op.USER_ADD, [record, join_secret_hash("secret", peer_url(name))])
             if name != "by-hand":  # its join has failed before it added a learner
                 await client.write(Op.USER_GRANT, [record, record])
             await client.request(Method.MEMBER_ADD, [[peer_url(name)], True])
@@ -236,7 +236,7 @@ def test_a_learner_gets_time_for_a_restart_and_a_voter_never_expires():
         for name in ("n1", "n2"):
             record = Token(name, 0, b"", b"", [], 0).record(1)
             await client.write(Op.ROLE_ADD, [record])
-            await client.write(Op.USER_ADD, [record, claim_hash("claim", peer_url(name))])
+            await client.write(Op.USER_ADD, [record, join_secret_hash("secret", peer_url(name))])
             await client.write(Op.USER_GRANT, [record, record])
         (learner, *_), _ = await client.request(Method.MEMBER_ADD, [[peer_url("n2")], True])
         joins = AbandonedJoins(node.context, lambda _, arguments, done: asked.extend(arguments[0]), lambda _: False)

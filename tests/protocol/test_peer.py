@@ -18,8 +18,8 @@ from coord.protocol.entries import Member
 from coord.protocol.peer.checksum import encode_with_checksum
 from coord.protocol.peer.frames import decode_frame, encode_frame
 from coord.protocol.peer.hello import (
-    Claimant,
     Hello,
+    Namesake,
     Purpose,
     Refusal,
     RefusalCode,
@@ -32,7 +32,7 @@ from coord.protocol.peer.hello import (
 from coord.protocol.peer.messages import (
     Append,
     AppendReply,
-    BackupClaim,
+    BackupBid,
     Call,
     CallReply,
     HashReport,
@@ -88,7 +88,7 @@ MESSAGES: list[PeerMessage] = [
     SpaceReport(7, 8, 5_000_000, MAX, True),
     HashReport(7, 8, 90, [1, MAX, 0, 5]),
     HashReport(7, 8, 90, []),
-    BackupClaim(7, 8, True),
+    BackupBid(7, 8, True),
 ]
 MEMBER = Member(9, "n3", ("http://n3:7380",), (), True, 0, True)
 EVIDENCE = RollbackEvidence((2, 90), (3, 100), True, (5, 6), ((8, 21, (2, 80)),), 4, True, (2, 85))
@@ -241,7 +241,7 @@ hellos = st.builds(
     Hello, UINTS, UINTS, UINTS, st.lists(TEXTS, max_size=3).map(tuple), IDS, UINTS, IDS, UINTS, TEXTS,
     st.lists(TEXTS, max_size=3).map(tuple), UINTS, st.sampled_from(Purpose),
     listen_urls=st.lists(TEXTS, max_size=3).map(tuple),
-    claimants=st.lists(st.builds(Claimant, IDS, UINTS, IDS, TEXTS), max_size=2).map(tuple),
+    namesakes=st.lists(st.builds(Namesake, IDS, UINTS, IDS, TEXTS), max_size=2).map(tuple),
 )  # fmt: skip
 
 
@@ -254,7 +254,7 @@ def test_a_hello_survives_a_round_trip(hello: Hello) -> None:
 
 
 def test_a_hello_of_the_first_release_is_understood() -> None:
-    """It has neither listen URLs nor claimants. It must decode, so that its refusal can name the remedy."""
+    """It has neither listen URLs nor namesakes. It must decode, so that its refusal can name the remedy."""
     first = decode(encode_hello(HELLO))[:14]
     assert SCHEMA.allows("hello", first)
     assert decode_hello(encode(first)) == evolve(HELLO, evidence=None, release=FIRST)

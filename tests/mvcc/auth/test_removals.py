@@ -6,7 +6,7 @@ import pytest
 from attrs import evolve
 
 from coord.mvcc.machine import StateMachine
-from coord.protocol.access.invites import Token, claim_hash, parse_token
+from coord.protocol.access.invites import Token, join_secret_hash, parse_token
 from coord.protocol.entries import Member, encode_issued_tokens, encode_members, encode_token_key, encode_version
 from coord.protocol.ops import Op, Resolved
 from tests.mvcc.rig import Rig, run
@@ -101,7 +101,7 @@ def test_a_removal_ends_the_invitations_that_its_host_may_know(rig, version, mak
     write(rig, Op.ROLE_ADD, "invite:others")
     write(rig, Op.ROLE_ADD, record)
     if used_at:
-        write(rig, Op.USER_ADD, record, claim_hash("claim", used_at, replaces))
+        write(rig, Op.USER_ADD, record, join_secret_hash("secret", used_at, replaces))
     remove(rig, 3)
     lasts |= version == 3
     assert (record in auth.roles, record in auth.users) == (lasts, lasts and bool(used_at))

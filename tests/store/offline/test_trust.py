@@ -11,7 +11,7 @@ from attrs import evolve
 from coord.cli.main import main
 from coord.disk import RealDisk
 from coord.mvcc.machine import StateMachine
-from coord.protocol.access.invites import Token, claim_hash
+from coord.protocol.access.invites import Token, join_secret_hash
 from coord.protocol.cluster_ids import is_successor, restored_id
 from coord.protocol.entries import Membership, encode_issued_tokens, encode_members, encode_version
 from coord.protocol.features import OLDEST, REGISTERED_KEYS
@@ -39,7 +39,7 @@ def trusting(rig: Rig) -> Rig:
         (Op.ROLE_ADD, "shop"),
         (Op.ROLE_ADD, unused),
         (Op.ROLE_ADD, used),
-        (Op.USER_ADD, used, claim_hash("claim")),
+        (Op.USER_ADD, used, join_secret_hash("secret")),
         (Op.USER_ADD, "root", ""),
         (Op.USER_GRANT, "root", "root"),
     ):

@@ -61,7 +61,7 @@ class KnownEndpoints:
         self._reached = self._reached | name if has_answered else self._reached - name
 
     def may_have_successor(self, endpoint: Endpoint) -> bool:
-        """Return whether the client may trust this endpoint when it claims that a restored cluster has replaced ours.
+        """Return whether the client may trust this endpoint when it says that a restored cluster has replaced ours.
 
         Only configured endpoints and those of current members are trusted. A former member's host may be running a
         restore drill (S49).

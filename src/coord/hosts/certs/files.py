@@ -240,7 +240,7 @@ def write_all(directory: Path, pairs: Mapping[str, KeyPair], *, replace: bool) -
             staged = [(path, _stage(path, data, undo)) for path, data in files.items()]
             if not replace:
                 for path in files:
-                    _claim(path)
+                    _reserve(path)
                     undo.callback(path.unlink)
             for path, fresh in staged:
                 fresh.replace(path)
@@ -249,7 +249,7 @@ def write_all(directory: Path, pairs: Mapping[str, KeyPair], *, replace: bool) -
         raise CommandError(f"cannot write {error.filename or 'certificates'}: {error.strerror}") from None
 
 
-def _claim(path: Path) -> None:
+def _reserve(path: Path) -> None:
     """Reserve `path` by creating it exclusively, so that only one of two concurrent commands succeeds."""
     try:
         os.close(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, _KEY_MODE))

@@ -125,17 +125,17 @@ def find_members(token: Token, say: Callable[[str], None]) -> list[Contact]:
 
 
 def redeem(
-    token: Token, members: Sequence[Contact], claim: str, name: str, peer_url: Url, key: bytes = b""
+    token: Token, members: Sequence[Contact], join_secret: str, name: str, peer_url: Url, key: bytes = b""
 ) -> tuple[str, str]:
     """Use up the join token to register this host's `key` with the cluster. Raises `CommandError`.
 
-    `claim` is a random secret of this host. A token works only once, but the request can be repeated with the same
-    `claim`. Returns the CA's private key, and the content for the file `HostFiles.member_keys`, which is empty unless
-    the cluster requires registered keys.
+    `join_secret` is a random secret of this host. A token works only once, but the request can be repeated with the
+    same `join_secret`. Returns the CA's private key, and the content for the file `HostFiles.member_keys`, which is
+    empty unless the cluster requires registered keys.
     """
     headers = {
         "Authorization": f"Bearer {token.text()}",
-        "Coord-Claim": claim,
+        "Coord-Claim": join_secret,
         "Coord-Name": quote(name),
         "Coord-Peer-URL": str(peer_url),
         "Coord-Key": key.hex(),

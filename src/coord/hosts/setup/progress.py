@@ -31,11 +31,15 @@ class Stage(StrEnum):
     DONE = "done"
 
 
+_STORED_AS: Final = {"join_secret": "claim"}
+"""The fields of `Progress` that have another name in the file, which every release must be able to read."""
+
+
 @frozen
 class Progress:
     """The saved progress of a setup command, such as `init` or `join`.
 
-    `claim` is a random secret that is sent with the join token. On a retry, it proves that this host was the one that
+    `join_secret` is random, and is sent with the join token. On a retry, it proves that this host was the one that
     used the token.
     """
 
@@ -44,7 +48,7 @@ class Progress:
     token_sha256: str = ""
     """The SHA-256 of the join token for `coord join`, or the `Backup.sha256` that identifies the backup for `coord init
     --from`."""
-    claim: str = field(factory=secrets.token_hex, repr=False)
+    join_secret: str = field(factory=secrets.token_hex, repr=False)
     record: str = ""
     """The name of the role that records the join token in the cluster, kept so that the role can be deleted after the
     join."""
@@ -53,13 +57,15 @@ class Progress:
 
     def save(self, path: Path) -> None:
         """Write the progress to `path` atomically, as JSON."""
-        write_atomically(path, json.dumps(asdict(self), indent=2) + "\n", 0o600)
+        stored = {_STORED_AS.get(name, name): value for name, value in asdict(self).items()}
+        write_atomically(path, json.dumps(stored, indent=2) + "\n", 0o600)
 
 
 def read_progress(path: Path) -> Progress | None:
     """Return the progress that an earlier setup command saved in `path`, or None if there is no such file."""
     try:
-        return Progress(**json.loads(path.read_bytes()))
+        names = {key: name for name, key in _STORED_AS.items()}
+        return Progress(**{names.get(key, key): value for key, value in {**json.loads(path.read_bytes())}.items()})
     except FileNotFoundError:
         return None
     except (ValueError, TypeError):

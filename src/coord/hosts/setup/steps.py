@@ -238,7 +238,7 @@ class Setup(Host):
                 hint=hint,
             )
         if not checks.has_data(self.config):
-            self._progress = Progress("join", token_sha256=digest, claim=self._progress.claim)
+            self._progress = Progress("join", token_sha256=digest, join_secret=self._progress.join_secret)
         elif self._progress.stage is not Stage.MEMBER or self._progress.command != "join":
             command = self._progress.command
             hint = (
@@ -287,12 +287,12 @@ class Setup(Host):
                 checks.check_reachable(member.peer_url)
             self._inherit_timers(members[0])
             self.say("Sending the join token to the cluster")
-            # Save the progress file before using the join token, because it has this host's random secret (`claim`). If
+            # Save the progress file before using the join token, because it has this host's random `join_secret`. If
             # the response is lost, a rerun can only use the token again by presenting the same secret.
             self._reach(Stage.BEGUN)
             # S52: always generate a new host key, so that copies of an earlier key do not become valid again.
             host_key, fingerprint = new_host_key()
-            who = self._progress.claim, self.config.name, self.peer_url, fingerprint
+            who = self._progress.join_secret, self.config.name, self.peer_url, fingerprint
             key, member_keys = self.retry(lambda: exchange.redeem(token, members, *who))
         self._write_ca(members[0].ca, key)
         self._write_host_key(host_key)

@@ -6,7 +6,7 @@ from collections.abc import Collection, Iterator
 
 from coord.mvcc.auth.store import AuthStore
 from coord.mvcc.slicing import run
-from coord.protocol.access.invites import is_claim_of, maker_of, parse_record
+from coord.protocol.access.invites import is_hash_for, maker_of, parse_record
 from coord.protocol.entries import Member
 from coord.protocol.ops import Op
 
@@ -16,14 +16,14 @@ def used_by(auth: AuthStore, member: Member) -> Iterator[str]:
 
     A join that has finished has already deleted its record.
     """
-    return (name for name, user in auth.users.items() if parse_record(name) and is_claim_of(user.password, member))
+    return (name for name, user in auth.users.items() if parse_record(name) and is_hash_for(user.password, member))
 
 
 def end_invitations(auth: AuthStore, removed: Collection[Member], staying: Collection[int]) -> None:
     """Delete the join tokens that a removed host may know.
 
     These are the unused tokens made by members that are not in `staying`, and the tokens with which a removed member
-    started to join. Other used tokens are safe, because they work only for the one host that claimed them.
+    started to join. Other used tokens are safe, because they work only for the one host that used them.
     """
     used = {record for member in removed for record in used_by(auth, member)}
     unused = {name for name in auth.roles.keys() - auth.users.keys() if parse_record(name)}

@@ -21,7 +21,7 @@ item."""
 
 
 class OwnedName(NamedTuple):
-    """What a leased key stands for: a lock, a worker's claim on a queue item or partition, or a service instance.
+    """What a leased key stands for: a lock, a worker's share of the work, or a service instance.
 
     `name` is the key without its trailing id, if it has one.
     """
@@ -64,13 +64,13 @@ class Deletion(NamedTuple):
     ranges: list[Interval]
     revoked: Victim | None
     victims: list[Victim]
-    """The leases whose lock keys, election keys, worker claims or service instances this write has deleted."""
+    """The leases whose lock keys, election keys, workers' shares or service instances this write has deleted."""
 
 
 def owned_by(key: bytes, lease: int, note: LockNote) -> OwnedName | None:
-    """Return the lock, worker's claim or service instance that a leased key stands for, or None for other keys.
+    """Return the lock, worker's share or service instance that a leased key stands for, or None for other keys.
 
-    A claim is a worker's membership in a group, or its ownership of a partition or a queue item.
+    A share is a worker's membership in a group, its ownership of a partition, or its claim on a queue item.
     """
     if not is_named_after(key, lease):
         found = _OF_WORKERS.fullmatch(key) if b"/partitions/" in key or b"/held/" in key else None

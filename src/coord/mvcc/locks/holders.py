@@ -339,8 +339,8 @@ class Locks:
         found = set[bytes]()
         for notes in self.leases.notes():
             for key, note in notes.items():
-                is_claimed = note.permits and (prefix := prefix_of(key)).endswith(_AMBIGUOUS)
-                if is_claimed and key in named.get(prefix, ()) and self.noted_permits(key):
+                is_noted = note.permits and (prefix := prefix_of(key)).endswith(_AMBIGUOUS)
+                if is_noted and key in named.get(prefix, ()) and self.noted_permits(key):
                     found.add(prefix)
             if budget.should_yield(1 + (len(notes) >> 2)):
                 yield

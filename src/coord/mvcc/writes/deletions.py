@@ -77,7 +77,7 @@ def _add_owned(
 ) -> bool:
     """Add a deleted `key` to the losses of its lease in `victims`, if it stands for something that a client held.
 
-    That is a lock, a worker's claim on a queue item or partition, or a service instance. Return True if the key was
+    That is a lock, a worker's hold on a queue item or partition, or a service instance. Return True if the key was
     added. Beyond `DELETED_OWNERS_EXAMINED` such keys, no more are added.
     """
     victim = victims.get(lease)

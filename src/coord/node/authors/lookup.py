@@ -55,7 +55,7 @@ class AuthorLookup(Part):
     def report_revert(self, request: Request, first: bytes, last: bytes, keys: int, revision: int) -> None:
         """Log a client's transaction as a revert, which its log entry does not show.
 
-        `coord explain` takes the client in that line for the author, so nobody may claim another user's write.
+        `coord explain` takes the client in that line for the author, so nobody may sign another user's write.
         """
 
         def check_and_log(asked: list[int], answers: list[Answer]) -> None:

@@ -58,7 +58,7 @@ class ClosingLog:
                 self.log(_CLOSED, client=client.name or None, user=user or None, peer=client.peer, leases=list(leases))
 
     def _has_locks(self, lease: int, keys_max: int) -> bool:
-        """Return True if a lease has a lock, a place in a lock's queue, a worker's claim or an instance."""
+        """Return True if a lease has a lock, a place in a lock's queue, a worker's share or an instance."""
         locks = self.machine.locks
         leases = locks.leases
         # Among very many keys, a lock is found by its stored metadata, or else by the names of all locks in the store.

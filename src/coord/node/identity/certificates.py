@@ -1,4 +1,4 @@
-"""Checks that a peer's TLS certificate names the host of the member that it claims to be. Pure."""
+"""Checks that a peer's TLS certificate names the host of the member that it says it is. Pure."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from coord.protocol.peer.hello import Hello, Refusal, RefusalCode
 def check_certificate_names(
     names: Collection[str] | None, hello: Hello, members: Mapping[int, Member]
 ) -> Refusal | None:
-    """Return a refusal if the `names` in a peer's certificate do not fit the member that it claims to be, else None.
+    """Return a refusal if the `names` in a peer's certificate do not fit the member that it says it is, else None.
 
     One of the names must match a host in that member's peer URLs, so that one member's certificate cannot be used to
     impersonate another. `names` is None for a link without TLS, which is not checked.

@@ -103,7 +103,7 @@ class Keyring:
             self.learned = None
 
     def check_hello(self, hello: Hello, key: bytes, answer: Welcome | Refusal, local: LocalView) -> Welcome | Refusal:
-        """Return the answer to a hello whose sender does not have the key of the member that it claims to be.
+        """Return the answer to a hello whose sender does not have the key of the member that it says it is.
 
         `answer` is what the answer would be if keys were ignored. Most probes still get that answer: a probe only asks
         who is here, and the answer contains no secret. `coord recover` and the detection of a replaced cluster depend

@@ -92,7 +92,7 @@ def judge(own_name: str, members: Sequence[Heard], configuration: Configuration,
         state = UNAVAILABLE
         summary = f"No quorum: {own_name} can reach only {len(reached & voters)} of {len(voters)} voters"
     elif not leader:
-        # Claim that an election is under way only if a quorum has reported. The members that gave no report may still
+        # Say that an election is under way only if a quorum has reported. The members that gave no report may still
         # have a leader, in which case a candidate's pre-vote elects nobody.
         has_candidate = any(report.role == "candidate" for report in reports.values())
         is_electing = has_candidate and _spare(configuration, set(reports)) >= 0

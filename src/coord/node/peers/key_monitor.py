@@ -70,9 +70,9 @@ class KeyMonitor(Part):
         log = self.raft.log
         is_ahead = known is not None and known.committed > (log.last_term, log.last_index)
         if is_ahead and hello.purpose is Purpose.MESSAGES and hello.cluster_id == self.machine.cluster_id:
-            # S34: the caller claims to have committed entries that this node lacks, so postpone elections. This node
+            # S34: the caller says that it has committed entries that this node lacks, so postpone elections. This node
             # may be a single voter that was rolled back to before the others joined, and would then know none of their
-            # keys. The claim is not saved, because the caller could equally be a removed host.
+            # keys. That statement is not saved, because the caller could equally be a removed host.
             self.raft.listen_longer(round(self.options.peer_timeouts.listen_s / self.options.tick_s))
 
     def _check(self) -> None:

@@ -60,15 +60,15 @@ def proof_of(own: ClusterStatus, key: bytes, agreeing: Set[bytes]) -> Proof:
     return Proof.OLD_VOTER if voters else Proof.NONE
 
 
-def claim_of(own: ClusterStatus, other: ClusterStatus) -> Choice:
-    """Return the decision on which of the two clusters stops, as claimed by the `other` cluster."""
-    claims = (one.choice for one in merged(own.cluster_id, merged(other.cluster_id, other.replacements)))
-    return next((choice for choice in claims if choice <= _DOUBTED_CHOICE_MAX), NO_CHOICE)
+def asserted_choice(own: ClusterStatus, other: ClusterStatus) -> Choice:
+    """Return the decision on which of the two clusters stops, as asserted by the `other` cluster."""
+    choices = (one.choice for one in merged(own.cluster_id, merged(other.cluster_id, other.replacements)))
+    return next((choice for choice in choices if choice <= _DOUBTED_CHOICE_MAX), NO_CHOICE)
 
 
 def was_resumed(own: ClusterStatus, other: ClusterStatus) -> bool:
-    """Return whether the `other` cluster claims that an operator chose between the two with `recover --resume`."""
-    return claim_of(own, other).cause is Cause.OPERATOR
+    """Return whether the `other` cluster asserts that an operator chose between the two with `recover --resume`."""
+    return asserted_choice(own, other).cause is Cause.OPERATOR
 
 
 def joined(served: Interval | None, other: Interval | None, break_ms: int) -> Interval | None:
@@ -137,16 +137,16 @@ def floor_of(cluster_id: int, replacements: Iterable[Replacement]) -> int:
     return max((one.floor for one in replacements if one.chosen == cluster_id), default=0)
 
 
-def resumed(own: ClusterStatus, floor: int, claimed: Choice = NO_CHOICE) -> tuple[Replacement, ...]:
+def resumed(own: ClusterStatus, floor: int, asserted: Choice = NO_CHOICE) -> tuple[Replacement, ...]:
     """Return the records of which cluster replaces which, after an operator has resumed the stopped cluster `own`.
 
-    Every decision that stopped it is overruled by a higher one. `claimed` is the highest decision that the other
-    clusters have claimed. It is overruled too, even if this member did not believe it.
+    Every decision that stopped it is overruled by a higher one. `asserted` is the highest decision that the other
+    clusters have asserted. It is overruled too, even if this member did not believe it.
     """
 
     def reverse(one: Replacement) -> Replacement:
         other_side = Side.NEW if one.choice.stops is Side.OLD else Side.OLD
-        return evolve(one, choice=max(one.choice, claimed).overruled(stops=other_side), floor=floor)
+        return evolve(one, choice=max(one.choice, asserted).overruled(stops=other_side), floor=floor)
 
     return tuple(reverse(one) if one.stopped == own.cluster_id else one for one in own.replacements)
 
@@ -174,36 +174,36 @@ def doubted(
         return _as_unused_successor(own, other, found, since_ms)
 
     is_plausible = found.new == known.new and found.choice <= _DOUBTED_CHOICE_MAX
-    claim = evolve(known, choice=found.choice if is_plausible else known.choice, floor=0)
+    assertion = evolve(known, choice=found.choice if is_plausible else known.choice, floor=0)
     # Resuming one cluster requires the other cluster's nodes to be stopped. Those nodes therefore learn of a real
     # resume only at a cold start, when their own quorum is not running.
     has_running_quorum = own.served is not None and own.served[0] <= since_ms
     is_cold = is_starting and not has_running_quorum
-    if claim.stopped == own.cluster_id == known.new:
-        # A peer with an unregistered key claims that the old cluster which this one replaced was resumed, so that this
+    if assertion.stopped == own.cluster_id == known.new:
+        # A peer with an unregistered key asserts that the old cluster which this one replaced was resumed, so that this
         # cluster must stop. A sole member believes that. Any other needs a majority of the old voters' keys, or just
         # one if it is starting without a running quorum (rules 1 to 3 in docs/internals/successors.md).
         is_believed = is_alone or (is_cold and proof is Proof.OLD_VOTER) or proof is Proof.OLD_MAJORITY
-    elif claim.stopped == own.cluster_id:
-        # This cluster was once replaced and then resumed. A peer with an unregistered key now claims that the replacing
-        # cluster was resumed in turn, so that this one must stop again. Believe that only at startup, while this
-        # cluster has no running quorum (rule 6 in docs/internals/successors.md).
+    elif assertion.stopped == own.cluster_id:
+        # This cluster was once replaced and then resumed. A peer with an unregistered key now asserts that the
+        # replacing cluster was resumed in turn, so that this one must stop again. Believe that only at startup, while
+        # this cluster has no running quorum (rule 6 in docs/internals/successors.md).
         is_believed = is_cold
     else:
         # Never believe a peer with an unregistered key that this member's own cluster was resumed. Only the cluster's
         # own members can report that, or end its stopped state (rule 7 in docs/internals/successors.md).
-        is_believed = claim.choice.cause is not Cause.OPERATOR and known.stopped != own.cluster_id
+        is_believed = assertion.choice.cause is not Cause.OPERATOR and known.stopped != own.cluster_id
     # Accept the other cluster's revision only if a majority of the replaced cluster's voters report it. It can make
     # this cluster raise its own revision, which ends all locks (rule 4 in docs/internals/successors.md).
     revision = other.revision if proof is Proof.OLD_MAJORITY else 0
     with_others = (one for one in other.replacements if own.cluster_id not in (one.old, one.new))
-    return evolve(other, replacements=(claim if is_believed else known, *with_others), revision=revision)
+    return evolve(other, replacements=(assertion if is_believed else known, *with_others), revision=revision)
 
 
 def _as_unused_successor(
     own: ClusterStatus, other: ClusterStatus, found: Replacement, since_ms: int
 ) -> ClusterStatus | None:
-    """Return the status to assume for a peer with an unregistered key that claims to replace this cluster.
+    """Return the status to assume for a peer with an unregistered key that says that it replaces this cluster.
 
     Its cluster is treated as unused and just created, so it can stop only a member that has no running quorum (rule 5
     in docs/internals/successors.md).

@@ -94,19 +94,19 @@ def ca_pin(pem: str) -> bytes:
     return sha256("".join(pem.split()).encode()).digest()
 
 
-def claim_hash(claim: str, peer_url: str = "", replaces: int = 0) -> str:
+def join_secret_hash(join_secret: str, peer_url: str = "", replaces: int = 0) -> str:
     """Return the value to store as the password hash of the user that marks a join token as used.
 
-    The value looks like a bcrypt hash, but matches no password. It holds a hash of `claim`. In place of the salt it has
-    hashes of `peer_url` and `replaces`, which identify the member that the token adds. Below cluster version 4, the
-    form without a `peer_url` is stored.
+    The value looks like a bcrypt hash, but matches no password. It holds a hash of `join_secret`. In place of the salt
+    it has hashes of `peer_url` and `replaces`, which identify the member that the token adds. Below cluster version 4,
+    the form without a `peer_url` is stored.
     """
     salt = _tag(peer_url) + _tag(replaces) if peer_url else "." * 2 * _TAG_CHARACTERS
-    return _HASH_PREFIX + salt + sha256(claim.encode()).hexdigest()[:31]
+    return _HASH_PREFIX + salt + sha256(join_secret.encode()).hexdigest()[:31]
 
 
-def is_claim_of(hashed: str, member: Member) -> bool:
-    """Return whether `hashed`, a result of `claim_hash`, was made for the host that joins as `member`.
+def is_hash_for(hashed: str, member: Member) -> bool:
+    """Return whether `hashed`, a result of `join_secret_hash`, was made for the host that joins as `member`.
 
     Matching the peer URL is not enough, because the member that is being replaced can have the same URL.
     """

@@ -12,7 +12,7 @@ from coord.limits import CONNECTIONS_HELD_PER_FREE, OPERATOR_CONNECTION_S_MIN
 from coord.transport.link import Link
 
 _COMMAND: Final = "coord["
-"""The prefix of the client name that the `coord` command sends. Any client can claim it, so the connections reserved
+"""The prefix of the client name that the `coord` command sends. Any client can use it, so the connections reserved
 for operators are protected against connection leaks, but not against attackers."""
 
 

@@ -25,7 +25,7 @@ from coord.errors import Code
 from coord.limits import FINGERPRINT_BYTES, JOIN_FAILURE_PAUSE_S, JOIN_FAILURES_FREE, LOGIN_FAILURES_KEPT
 from coord.node.node import Node
 from coord.observe.metrics import Metrics
-from coord.protocol.access.invites import Token, claim_hash, parse_token
+from coord.protocol.access.invites import Token, join_secret_hash, parse_token
 from coord.protocol.features import REGISTERED_KEYS
 from coord.protocol.ops import Method, Op
 from coord.server.off_loop import off_loop
@@ -114,7 +114,7 @@ class JoinService:
         node = self.node
         try:
             token = parse_token(headers["authorization"].removeprefix("Bearer "))
-            claim, name = headers["coord-claim"], unquote(headers["coord-name"])
+            join_secret, name = headers["coord-claim"], unquote(headers["coord-name"])
             url = parse_url(headers["coord-peer-url"]).plain
             host_key = bytes.fromhex(headers.get("coord-key", ""))
         except (KeyError, ValueError):
@@ -126,18 +126,19 @@ class JoinService:
         if error := await ask_own_node(node.service, self.metrics, Method.MEMBER_LIST, True):
             self._attempts.refund(host_of(peer))
             raise RefusedError(503, error.text)
-        claim = claim_hash(claim, str(url) if REGISTERED_KEYS.is_on(node.machine.version) else "", token.replaces)
-        self._is_claimed(token, claim)
+        peer_url = str(url) if REGISTERED_KEYS.is_on(node.machine.version) else ""
+        hashed = join_secret_hash(join_secret, peer_url, token.replaces)
+        self._is_used_by(token, hashed)
         self._attempts.refund(host_of(peer))
         self._check_free(token, name, url)
         await self._dial(url)
-        # Check that the CA's key is readable before claiming the token, so that the token is not used up in vain.
+        # Check that the CA's key is readable before using the token, so that the token is not used up in vain.
         await _read(self.config.ca_files[1])
-        # Claim the token by adding a user that is named after it. A user can be added only once, so the Raft log
-        # decides between racing hosts. The user's password hash is the `claim`, which distinguishes a retry by the
+        # Use the token by adding a user that is named after it. A user can be added only once, so the Raft log
+        # decides between racing hosts. The user's password hash is `hashed`, which distinguishes a retry by the
         # winner from another host.
-        error = await ask_own_node(node.service, self.metrics, Op.USER_ADD, token.record(node.cluster_id), claim)
-        if not self._is_claimed(token, claim):
+        error = await ask_own_node(node.service, self.metrics, Op.USER_ADD, token.record(node.cluster_id), hashed)
+        if not self._is_used_by(token, hashed):
             raise RefusedError(
                 503, "the cluster could not record that the join token was used" if error is None else error.text
             )
@@ -174,10 +175,10 @@ class JoinService:
             raise RefusedError(409 if error.code is Code.FAILED_PRECONDITION else 503, error.text)
         return result
 
-    def _is_claimed(self, token: Token, claim: str) -> bool:
+    def _is_used_by(self, token: Token, hashed: str) -> bool:
         """Return True if the joining host has already redeemed this join token, and False if the token is unused.
 
-        `claim` is the hash that identifies the host's join attempt, so that it can retry. Raises `RefusedError` if the
+        `hashed` identifies the host's join attempt, so that it can retry. Raises `RefusedError` if the
         token is invalid or expired, or if another host has used it.
         """
         auth = self.node.machine.auth
@@ -197,7 +198,7 @@ class JoinService:
                 "was removed"
             )
             raise RefusedError(403, f"{text}: {_ANOTHER}")
-        if record not in auth.roles or (user is not None and not hmac.compare_digest(user.password, claim)):
+        if record not in auth.roles or (user is not None and not hmac.compare_digest(user.password, hashed)):
             more = ". A token that was created without a member's profile is also revoked when any member is removed"
             text = f"the join token was already used, was revoked, or was not issued by this cluster: {_ANOTHER}"
             raise RefusedError(403, text + (more if removed and not token.maker else ""))

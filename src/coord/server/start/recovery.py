@@ -23,8 +23,8 @@ from coord.store.data_directory import LOG_NAME, DataDirectory, open_data_direct
 from coord.store.lmdb.memory_map import StoreMap
 from coord.store.store import Store, open_store
 from coord.store.throttle import backup_throttle, snapshot_throttle
-from coord.wal.recovery import Recovery, recover
 from coord.wal.log import Wal
+from coord.wal.recovery import Recovery, recover
 
 _FULL_COLLECTION_AFTER = 100
 """A full garbage collection runs only after this many collections of the middle generation. With Python's default of

@@ -117,7 +117,7 @@ class Board:
 
     @property
     def leader(self) -> NodeState | None:
-        """The current leader, or None. If several nodes claim to lead, the one with the highest term counts."""
+        """The current leader, or None. If several nodes say they lead, the one with the highest term counts."""
         leaders = [node for node in self.nodes if node.is_leader]
         return max(leaders, key=lambda node: node.term, default=None)
 

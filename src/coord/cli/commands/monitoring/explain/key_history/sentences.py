@@ -96,7 +96,7 @@ class Wording:
         return f"{said}, behind {ahead[0].lease.holder or 'an unknown client'} ({state}){others}."
 
     def _absence(self, name: str) -> Iterator[str]:
-        """Yield the sentence for a name without a holder. It claims nothing about keys that were not read."""
+        """Yield the sentence for a name without a holder. It says nothing about keys that were not read."""
         found = self.found
         about = self.subject.about
         if found.waiter_count if about == "key" else found.queue:
