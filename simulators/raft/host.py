@@ -143,7 +143,7 @@ class Host:
             self._obey(raft, ready, ledger)
             ledger.look(self, raft)
 
-    def _obey(self, raft: Raft, ready: Ready, ledger: Ledger) -> None:
+    def _obey(self, raft: Raft, ready: Ready, ledger: Ledger[Host]) -> None:
         world = self.world
         if ready.notes:
             world.on_notes(self, ready.notes)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from base64 import b64encode
 from collections.abc import Callable, Iterator
 from contextlib import nullcontext, suppress
 from types import SimpleNamespace
@@ -13,7 +12,7 @@ from attrs import define, field
 from coord.client.connection.endpoints import parse_endpoints
 from coord.command_base.errors import CommandError
 from coord.copying.mirror import engine
-from coord.copying.mirror.changes import Record
+from coord.copying.mirror.changes import Event, Record, WatchMessage
 from coord.copying.mirror.checkpoint import CHECKPOINTS, Checkpoint
 from coord.copying.mirror.cutover import Finished, end_mirror, finish, leased
 from coord.copying.mirror.json_client import Cluster, Json, MirrorError
@@ -157,21 +156,24 @@ def test_a_skipped_key_of_the_source_is_no_difference() -> None:
         verification.check_equal()
 
 
-def event(kind: str, key: bytes, revision: int) -> Json:
-    return {"type": kind, "kv": {"key": b64encode(key).decode(), "mod_revision": revision}}
+def event(kind: str, key: bytes, revision: int) -> Event:
+    return Event(revision, key, None if kind == "DELETE" else b"")
 
 
 @pytest.mark.parametrize(
     "messages",
     [
-        [{"events": [event("DELETE", b"job/a", 4), event("PUT", b"job/bb", 5)]}],
-        [{"events": [event("DELETE", b"job/a", 4)]}, {}],
-        [{"events": [event("PUT", b"job/bb", 5)], "fragment": True}, {"events": [event("DELETE", b"job/a", 5)]}],
+        [WatchMessage(9, [event("DELETE", b"job/a", 4), event("PUT", b"job/bb", 5)])],
+        [WatchMessage(9, [event("DELETE", b"job/a", 4)]), WatchMessage(9)],
+        [
+            WatchMessage(9, [event("PUT", b"job/bb", 5)], is_fragment=True),
+            WatchMessage(9, [event("DELETE", b"job/a", 5)]),
+        ],
     ],
     ids=["reaches the revision", "progress", "fragments"],
 )
-def test_only_a_delete_in_the_history_explains_a_key_of_an_interrupted_copy(messages: list[Json]) -> None:
-    unread = [{"created": True}, *messages, {"events": [event("DELETE", b"job/bb", 6)]}]
+def test_only_a_delete_in_the_history_explains_a_key_of_an_interrupted_copy(messages: list[WatchMessage]) -> None:
+    unread = [WatchMessage(9, is_created=True), *messages, WatchMessage(9, [event("DELETE", b"job/bb", 6)])]
     watched = []
 
     def watch(prefix: bytes, since: int) -> nullcontext:
@@ -187,7 +189,7 @@ def test_only_a_delete_in_the_history_explains_a_key_of_an_interrupted_copy(mess
 
 
 def test_the_search_for_deletes_begins_at_the_compaction_and_ends_once_all_keys_are_explained() -> None:
-    unread = [{"events": [event("DELETE", b"job", 9), event("DELETE", b"job/a", 9)], "fragment": True}]
+    unread = [WatchMessage(9, [event("DELETE", b"job", 9), event("DELETE", b"job/a", 9)], is_fragment=True)]
     watched = []
 
     def watch(prefix: bytes, since: int) -> nullcontext:

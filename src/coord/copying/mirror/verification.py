@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-from base64 import b64decode
 from bisect import bisect_left
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
@@ -123,11 +122,10 @@ class Verification:
                 with self.source.watch(prefix, since) as stream:
                     # A watch does not say when it has delivered all of the history, so wait as for any other answer.
                     while keys and (message := stream.next(self.source.timeout_s)) is not None:
-                        events = message.get("events", ())
-                        deleted = (b64decode(one["kv"]["key"]) for one in events if one.get("type") == "DELETE")
+                        deleted = (one.key for one in message.events if one.value is None)
                         keys.difference_update(target + key.removeprefix(source) for key in deleted)
-                        is_past = events and int(events[-1]["kv"]["mod_revision"]) >= until
-                        if not message.get("fragment") and (is_past or not (events or message.get("created"))):
+                        is_past = message.events and message.events[-1].revision >= until
+                        if not message.is_fragment and (is_past or message.is_progress):
                             break
                 return
             except Compacted as error:
