@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ast
 import builtins
+import io
 import pickle
 from collections.abc import Iterator
 from pathlib import Path
@@ -11,8 +12,10 @@ from pathlib import Path
 import pytest
 
 from coord import errors
+from tests.public_names import LINES
 
 SOURCE = Path(errors.__file__).parent
+OF_RELEASE_1 = {name for line in LINES if line[0] == "coord.errors" for name in line[1:]}
 OF_COMMANDS = {"cli", "command_base", "copying", "declared_users", "hosts"}
 """These packages run only in the `coord` command, which turns their errors into a message and an exit status."""
 INTERNAL = {
@@ -60,19 +63,32 @@ def test_every_error_that_can_reach_a_program_is_defined_in_the_errors_module() 
     assert not internal - {name for _, name in outside}
 
 
-def test_a_release_that_lacks_an_error_unpickles_it_below_the_same_base() -> None:
-    later = pickle.dumps(errors.RefusedInDoubt("text")).replace(b"RefusedInDoubt", b"AddedByRelease")
-    error = pickle.loads(later)
-    assert (type(error).__name__, type(error).__bases__, error.text) == (
-        "AddedByRelease",
-        (errors.OutcomeUnknown,),
-        "text",
-    )
+class AsRelease1(pickle.Unpickler):
+    """Finds only the classes that 1.0 has in `coord.errors`, and notes them."""
+
+    def __init__(self, data: bytes) -> None:
+        super().__init__(io.BytesIO(data))
+        self.found: list[str] = []
+
+    def find_class(self, module: str, name: str) -> object:
+        assert module == "coord.errors"
+        assert name == "_remade" or name in OF_RELEASE_1, f"add {name} to `_LATER_CLASSES` in errors.py"
+        self.found.append(name)
+        return super().find_class(module, name)
+
+
+def test_the_first_stable_release_can_unpickle_every_error() -> None:
+    for name, kind in vars(errors).items():
+        if isinstance(kind, type) and issubclass(kind, errors.CoordError):
+            unpickler = AsRelease1(pickle.dumps(kind.__new__(kind)))
+            assert type(unpickler.load()) is kind
+            # A class that is looked up below its base would be missed by a release in which it has another base.
+            assert (name in unpickler.found) == (name in OF_RELEASE_1)
 
 
 def test_a_class_of_a_program_does_not_take_the_place_of_its_namesake() -> None:
-    class SessionLost(errors.ClientError):
+    class RefusedInDoubt(errors.OutcomeUnknown):
         pass
 
-    assert SessionLost in errors.ClientError.__subclasses__()
-    assert type(pickle.loads(pickle.dumps(errors.SessionLost()))) is errors.SessionLost
+    assert RefusedInDoubt in errors.OutcomeUnknown.__subclasses__()
+    assert type(pickle.loads(pickle.dumps(errors.RefusedInDoubt("text")))) is errors.RefusedInDoubt
