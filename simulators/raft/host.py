@@ -27,7 +27,7 @@ NOOP = b"noop"
 class World(Protocol):
     """The surroundings of the hosts. Each call says that something waits, and the world decides when it happens."""
 
-    ledger: Ledger
+    ledger: Ledger[Host]
 
     def send(self, host: Host, message: RaftMessage) -> None:
         """Send a message."""
@@ -143,7 +143,7 @@ class Host:
             self._obey(raft, ready, ledger)
             ledger.look(self, raft)
 
-    def _obey(self, raft: Raft, ready: Ready, ledger: Ledger) -> None:
+    def _obey(self, raft: Raft, ready: Ready, ledger: Ledger[Host]) -> None:
         world = self.world
         if ready.notes:
             world.on_notes(self, ready.notes)

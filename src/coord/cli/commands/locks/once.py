@@ -13,7 +13,7 @@ from coord.cli.command import Command
 from coord.cli.flags import Flag, Parsed, duration_value, text_value
 from coord.cli.global_flags import Settings, cluster_errors
 from coord.cli.guarded_command import Stopped, run_guarded
-from coord.cli.guardian.launcher import check_executable
+from coord.cli.guardian.launcher import GuardianFailed, check_executable
 from coord.cli.signals import TTL, Interrupted, interrupted_waiting, interruptible, ttl_of
 from coord.cli.stdio import show_message
 from coord.cli.waiting import holding
@@ -22,6 +22,11 @@ from coord.client.recipes.jobs.caller import AlreadyDone, caller_of, class_name,
 from coord.client.recipes.jobs.periods import Every
 from coord.client.recipes.session.sync import BlockingSession
 from coord.client.recipes.work import TimeLimitExceeded, Work
+from coord.client.recipes.workers.once.periods import Every
+from coord.client.recipes.workers.once.steps import AlreadyDone, Caller, caller_of, class_name, job_of
+from coord.client.recipes.workers.once.sync import BlockingRun
+from coord.client.recipes.workers.work.steps import TimeLimitExceeded, Work
+from coord.client.recipes.workers.work.sync import BlockingWorkContext
 from coord.command_base.errors import CommandError, bad_arguments
 
 _USAGE: Final = "<name> (--cron EXPRESSION | --every PERIOD | --id ID) -- command [arguments]"
@@ -62,9 +67,14 @@ def _once(line: Parsed, settings: Settings) -> None:
         try:
             with holding(client, ttl_s, begin, wait_s) as (session, run), _time_limit(run, limit_s) as stop_timer:
                 os.environ["COORD_ONCE_ID"] = run.id
-                ended = run_guarded(
-                    command, session, run, awaits_leftovers=True, signals=signals, on_failure=stop_timer
-                )
+                try:
+                    ended = run_guarded(
+                        command, session, run, awaits_leftovers=True, signals=signals, on_failure=stop_timer
+                    )
+                except GuardianFailed:
+                    # The command has not run, so the next caller may run it, even with `--at-most-once`.
+                    cast("Caller", run._contender).withdraw()
+                    raise
                 if ended.stop_signal:
                     raise Stopped("the command", ended.stop_signal)
         except AlreadyDone:
@@ -106,6 +116,8 @@ def _time_limit(run: BlockingRun, limit_s: float | None) -> Iterator[Callable[[]
 def _describe(error: BaseException) -> str:
     if isinstance(error, Stopped):
         return error.signal_name
+    if isinstance(error, GuardianFailed):
+        return "not started"
     return f"exit status {error.status}" if isinstance(error, CommandError) else class_name(error)
 
 
