@@ -22,11 +22,6 @@ from coord.client.recipes.jobs.caller import AlreadyDone, caller_of, class_name,
 from coord.client.recipes.jobs.periods import Every
 from coord.client.recipes.session.sync import BlockingSession
 from coord.client.recipes.work import TimeLimitExceeded, Work
-from coord.client.recipes.workers.once.periods import Every
-from coord.client.recipes.workers.once.steps import AlreadyDone, Caller, caller_of, class_name, job_of
-from coord.client.recipes.workers.once.sync import BlockingRun
-from coord.client.recipes.workers.work.steps import TimeLimitExceeded, Work
-from coord.client.recipes.workers.work.sync import BlockingWorkContext
 from coord.command_base.errors import CommandError, bad_arguments
 
 _USAGE: Final = "<name> (--cron EXPRESSION | --every PERIOD | --id ID) -- command [arguments]"
