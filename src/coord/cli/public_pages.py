@@ -14,11 +14,12 @@ from typing import Final
 from attrs import frozen
 
 from coord.cli.global_flags import Settings
-from coord.cli.output.rows import Row, go_bool, human_bytes
+from coord.cli.output.rows import Row, go_bool
 from coord.client.connection.endpoints import parse_endpoint
 from coord.client.responses import Health
 from coord.errors import Kind
 from coord.limits import MIB
+from coord.text.sizes import human_bytes
 from coord.transport.tls.context import Tls
 
 _PAGE_BYTES_MAX: Final = 16 * MIB

@@ -13,6 +13,7 @@ from attrs import define, field
 from coord.command_base.errors import EXIT_INPUT, CommandError
 from coord.files.text_file import UTF_16, encoding_of
 from coord.limits import KIB, MIB
+from coord.text.sizes import size_text
 
 VALUE_BYTES_MAX: Final = 16 * MIB
 """The most bytes that are read as a value. This is more than any node accepts in a request."""
@@ -112,7 +113,7 @@ def _is_ready(timeout_s: float) -> bool:
 
 
 def _too_long(what: str, bytes_max: int) -> CommandError:
-    size = f"{bytes_max // MIB} MiB" if bytes_max >= MIB else f"{bytes_max // KIB} KiB"
+    size = size_text(bytes_max, " ")
     return CommandError(
         f"{what} is larger than the limit of {size}", status=EXIT_INPUT, hint="check what you pass to the command"
     )

@@ -13,11 +13,12 @@ from attrs import frozen
 
 from coord.config.etcd.data_directory import has_member
 from coord.config.options import ENVIRONMENT_PREFIX, Option
-from coord.config.quantities import duration_ms, duration_text
+from coord.config.quantities import duration_ms
 from coord.config.serve import OPTIONS, ServeConfig, check
 from coord.errors import ConfigError
 from coord.files.text_file import decode_text, parse_toml
 from coord.limits import KIB
+from coord.text.durations import duration_text
 from coord.text.printable import join_lines
 from coord.text.redaction import hide_login, refuse_secret
 

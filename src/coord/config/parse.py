@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from coord.config.quantities import duration_ms, duration_text
+from coord.config.quantities import duration_ms
 from coord.limits import QUOTA_BACKEND_BYTES_DEFAULT
+from coord.text.durations import duration_text
 from coord.text.sizes import size_bytes, size_text
 
 QUOTA_OFF: Final = -1

@@ -22,12 +22,3 @@ def duration_ms(text: str, *, plain_ms: int) -> int:
             exact_ns = duration_ns(text)
             return max(exact_ns // _MS_NS, 1) if exact_ns else 0
     raise ValueError("a duration such as 150ms, 10s or 1h30m")
-
-
-def duration_text(ms: int) -> str:
-    """Return a duration as `duration_ms` reads it, in the largest unit that leaves a whole number."""
-    for unit in ("h", "m", "s"):
-        count, rest = divmod(ms, UNITS_NS[unit] // _MS_NS)
-        if count and not rest:
-            return f"{count}{unit}"
-    return f"{ms}ms" if ms else "0"

@@ -23,7 +23,6 @@ from coord.config.addresses import (
     parse_urls,
 )
 from coord.config.options import Option, option, optional_list, optional_path, options_in, switch
-from coord.config.quantities import duration_text
 from coord.files.host_files import HostFiles
 from coord.limits import (
     BACKUP_INTERVAL_S_DEFAULT,
@@ -41,6 +40,7 @@ from coord.limits import (
     TOKEN_TTL_S_DEFAULT,
     WATCH_PROGRESS_INTERVAL_S_DEFAULT,
 )
+from coord.text.durations import duration_text
 from coord.text.member_name import member_name
 from coord.text.sizes import size_text
 

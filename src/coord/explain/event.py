@@ -10,6 +10,7 @@ from attrs import define
 
 from coord.explain.keys import readable
 from coord.observe.events import CATALOGUE
+from coord.text.durations import span as span  # the rules take all helpers for their wording from this module
 from coord.text.printable import printable
 from coord.types import host_of
 
@@ -120,15 +121,6 @@ def level_of(name: str, line: Mapping[str, object]) -> str:
 def counted(count: int, noun: str) -> str:
     """Return "1 line" or "2 lines"."""
     return f"{count} {noun}{'s' if count != 1 else ''}"
-
-
-def span(seconds: float) -> str:
-    """Format a duration for use in a sentence, such as "250 ms" or "3 min"."""
-    if round(seconds, 3) < 1:
-        return f"{max(seconds, 0.001) * 1000:.0f} ms"
-    if seconds < 120:
-        return f"{seconds:.1f} s"
-    return f"{seconds / 60:.0f} min" if seconds < 7200 else f"{seconds / 3600:.1f} h"
 
 
 def listed(names: Iterable[str]) -> str:

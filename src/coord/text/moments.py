@@ -7,7 +7,7 @@ import time
 from datetime import UTC, datetime, timedelta, timezone
 from typing import Final
 
-from coord.text.durations import UNITS_NS, duration_ns
+from coord.text.durations import UNITS_NS, age_text, duration_ns
 
 TIME_EXAMPLES: Final = '"10m ago", 14:02 or 2027-01-31T09:55:00Z'
 
@@ -66,16 +66,6 @@ def understood(flag: str, time_ms: int, now_ms: int) -> str:
     """Return a sentence that tells the user which point in time the value of `--<flag>` was understood as."""
     distance = f"{age_text(now_ms - time_ms)} ago" if time_ms < now_ms + 1000 else "which is in the future"
     return f"--{flag} is {local_time(time_ms)}, {distance}."
-
-
-def age_text(age_ms: int) -> str:
-    """Format a duration with its two largest units, such as `3d4h` or `5m07s`."""
-    minutes, seconds = divmod(max(age_ms, 0) // 1000, 60)
-    hours, minutes = divmod(minutes, 60)
-    days, hours = divmod(hours, 24)
-    if days or hours:
-        return f"{days}d{hours}h" if days else f"{hours}h{minutes:02}m"
-    return f"{minutes}m{seconds:02}s" if minutes else f"{seconds}s"
 
 
 def _parse(words: str, now_ms: int) -> int:

@@ -1,9 +1,12 @@
-"""Sizes as people write them: `64MiB`, `100Mi`, `10MB`."""
+"""Parses and formats sizes for all of coord: `64MiB`, `100Mi`, `10MB`.
+
+There are three formats: an exact one for limits, etcdctl's in units of 1000, and a rounded one in units of 1024.
+"""
 
 from __future__ import annotations
 
+import math
 import re
-from decimal import Decimal
 from typing import Final
 
 _UNITS_BYTES: Final = {
@@ -11,7 +14,8 @@ _UNITS_BYTES: Final = {
     **{f"{letter}i": 1024**power for power, letter in enumerate("KMGT", 1)},
     **{letter: 1000**power for power, letter in enumerate("KMGT", 1)},
 }
-_SIZE: Final = re.compile(r"(\d{1,18}(?:\.\d{1,9})?) ?([KMGT]i?|)B?", re.ASCII | re.IGNORECASE)
+_SIZE: Final = r"(?ai)(\d{1,18})(?:\.(\d{1,9}))? ?([KMGT]i?|)B?"
+"""Not compiled here, because most commands import this module only to format sizes."""
 
 
 def size_bytes(text: str) -> int:
@@ -19,16 +23,37 @@ def size_bytes(text: str) -> int:
 
     Raises `ValueError`, with examples of valid input.
     """
-    match = _SIZE.fullmatch(text)
+    match = re.fullmatch(_SIZE, text)
     if match is None:
         raise ValueError("a size such as 1572864, 64MiB or 2GiB")
-    return int(Decimal(match[1]) * _UNITS_BYTES[match[2].capitalize()])
+    whole, fraction, unit = match.groups("")
+    scale: int = 10 ** len(fraction)
+    return int(whole + fraction) * _UNITS_BYTES[unit.capitalize()] // scale
 
 
-def size_text(size: int) -> str:
+def size_text(size: int, gap: str = "") -> str:
     """Format a size in the largest binary unit that divides it evenly, so that `size_bytes` can parse it back."""
     for unit in ("Ti", "Gi", "Mi", "Ki"):
         count, rest = divmod(size, _UNITS_BYTES[unit])
         if count and not rest:
-            return f"{count}{unit}B"
+            return f"{count}{gap}{unit}B"
     return str(size)
+
+
+def human_bytes(size: int) -> str:
+    """Format the size of a store or a backup as etcdctl does, in units of 1000: `20 kB`, `1.5 MB`."""
+    if size < 10:
+        return f"{size} B"
+    power = min(int(math.log(size, 1000) + 1e-12), 6)
+    amount = math.floor(size / 1000**power * 10 + 0.5) / 10
+    unit = ("B", "kB", "MB", "GB", "TB", "PB", "EB")[power]
+    return f"{amount:.1f} {unit}" if amount < 10 else f"{amount:.0f} {unit}"
+
+
+def show_size(size_bytes: float) -> str:
+    """Format a measured size in units of 1024, as quotas are given: `512 B`, `1.5 MiB`."""
+    for unit in ("B", "KiB", "MiB", "GiB"):
+        if size_bytes < 1024 or unit == "GiB":
+            break
+        size_bytes /= 1024
+    return f"{size_bytes:.{0 if unit == 'B' else 1}f} {unit}"

@@ -11,11 +11,12 @@ from coord.cli.output.fields import FieldsPrinter
 from coord.cli.output.json import JsonPrinter, document, flat_documents
 from coord.cli.output.jsonl import JsonLinesPrinter
 from coord.cli.output.printer import EndpointHash, EndpointStatus, Printer, WatchEvents
-from coord.cli.output.rows import go_duration, human_bytes
 from coord.cli.output.simple import SimplePrinter
 from coord.cli.output.table import TablePrinter, render
 from coord.client import responses as r
 from coord.protocol.entries import Member
+from coord.text.durations import go_duration
+from coord.text.sizes import human_bytes
 from coord.types import AlarmType, Event, EventType, KeyValue, LeaseId, Revision
 
 MEMBER = 0x2E1259D415F2A040

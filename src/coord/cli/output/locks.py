@@ -10,7 +10,8 @@ from typing import Any, Final
 from coord.cli.output.printer import text_lines
 from coord.cli.output.table import align, render
 from coord.client.admin.locks import LeaseStatus, LockRequest, LocksResponse, LockStatus
-from coord.text.moments import age_text, rfc3339
+from coord.text.durations import age_text
+from coord.text.moments import rfc3339
 from coord.text.printable import printable
 from coord.types import Holder
 

@@ -6,8 +6,8 @@ import os
 from collections.abc import Callable
 from typing import Any, Final
 
-from coord.cli.output.rows import show_size
 from coord.client.admin.quotas import Quota
+from coord.text.sizes import show_size
 
 QUOTA_HEADER: Final = ("quota", ">bytes", ">keys", "state")
 

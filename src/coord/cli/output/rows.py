@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import json
-import math
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
 from coord.cli.output.printer import EndpointHash, EndpointStatus
 from coord.client import responses as r
+from coord.text.durations import go_duration
+from coord.text.sizes import human_bytes
 
 if TYPE_CHECKING:
     from coord.client.recipes.views.discovery.instances import Instance
@@ -29,7 +30,6 @@ STATUS_HEADER: Final = (
     "errors",
 )
 INSTANCE_HEADER: Final = ("address", "metadata", "lease")
-_UNITS: Final = ((1_000_000_000, "s"), (1_000_000, "ms"), (1_000, "µs"))
 
 Row = Sequence[str]
 
@@ -100,30 +100,6 @@ def took(health: r.Health) -> str:
     return go_duration(health.took_s) if health.took_s else ""
 
 
-def go_duration(seconds: float) -> str:
-    """Return a duration as Go writes it: `1.734999ms`, `2.5s`, `1m0.5s`."""
-    nanoseconds = round(seconds * 1e9)
-    unit_ns, unit = next((each for each in _UNITS if nanoseconds >= each[0]), (1, "ns" if nanoseconds else "s"))
-    minutes, nanoseconds = divmod(nanoseconds, 60_000_000_000)
-    whole, part = divmod(nanoseconds, unit_ns)
-    digits = f"{part:0{len(str(unit_ns)) - 1}d}".rstrip("0") if part else ""
-    amount = f"{whole}.{digits}{unit}" if digits else f"{whole}{unit}"
-    if not minutes:
-        return amount
-    hours, minutes = divmod(minutes, 60)
-    return f"{hours}h{minutes}m{amount}" if hours else f"{minutes}m{amount}"
-
-
-def human_bytes(size: int) -> str:
-    """Return a size in units of 1000, as people read it: `20 kB`, `1.5 MB`."""
-    if size < 10:
-        return f"{size} B"
-    power = min(int(math.log(size, 1000) + 1e-12), 6)
-    amount = math.floor(size / 1000**power * 10 + 0.5) / 10
-    unit = ("B", "kB", "MB", "GB", "TB", "PB", "EB")[power]
-    return f"{amount:.1f} {unit}" if amount < 10 else f"{amount:.0f} {unit}"
-
-
 def instance_rows(instances: Sequence[Instance]) -> list[Row]:
     """Return a row for each instance of a service."""
     return [(one.address, metadata_text(one), f"{one.lease:016x}") for one in instances]
@@ -132,12 +108,3 @@ def instance_rows(instances: Sequence[Instance]) -> list[Row]:
 def metadata_text(instance: Instance) -> str:
     """Return an instance's metadata as JSON, or nothing if it has none."""
     return json.dumps(dict(instance.metadata), ensure_ascii=False) if instance.metadata else ""
-
-
-def show_size(size_bytes: float) -> str:
-    """Return a size with its unit."""
-    for unit in ("B", "KiB", "MiB", "GiB"):
-        if size_bytes < 1024 or unit == "GiB":
-            break
-        size_bytes /= 1024
-    return f"{size_bytes:.{0 if unit == 'B' else 1}f} {unit}"

@@ -11,7 +11,6 @@ from attrs import asdict, define, field
 
 from coord.cli.output.locks import as_text, holder_text, lock_object
 from coord.cli.output.quotas import QUOTA_HEADER, quota_object, quota_row, share_of
-from coord.cli.output.rows import show_size
 from coord.cli.output.table import align
 from coord.cli.output.user_limits import LIMIT_HEADER, limit_row
 from coord.client.admin.incidents import IncidentsResponse
@@ -22,6 +21,7 @@ from coord.client.admin.quotas import QuotaListResponse
 from coord.client.admin.user_limits import LimitUseResponse
 from coord.text.moments import rfc3339, short_time
 from coord.text.printable import printable, width_of
+from coord.text.sizes import show_size
 
 T = TypeVar("T")
 Line = tuple[str, str]

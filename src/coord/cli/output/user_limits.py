@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from coord.cli.output.rows import show_size
 from coord.protocol.access.user_limits import LimitUse
+from coord.text.sizes import show_size
 
 LIMIT_HEADER: Final = ("user", "limit", ">use", ">of", ">share", "node", ">delayed", ">refused")
 

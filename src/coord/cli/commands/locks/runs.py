@@ -13,12 +13,12 @@ from coord.cli.command import Command
 from coord.cli.flags import Parsed, refuse_extra_arguments
 from coord.cli.global_flags import Settings
 from coord.cli.output.printer import Report
-from coord.cli.output.rows import go_duration
 from coord.cli.stdio import show, show_message
 from coord.client.sync import for_commands
 from coord.client.sync.client import BlockingClient
 from coord.client.work_keys.job_status import JobStatus, status_of, status_of_all
 from coord.client.work_keys.records import FAILED, SUCCEEDED, RunRecord
+from coord.text.durations import go_duration
 from coord.text.moments import local_time
 from coord.text.printable import printable
 

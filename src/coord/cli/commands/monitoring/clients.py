@@ -6,11 +6,11 @@ from coord.cli.command import Command
 from coord.cli.flags import Flag, Parsed, int_value, refuse_extra_arguments, text_value
 from coord.cli.global_flags import Settings
 from coord.cli.output.printer import Report
-from coord.cli.output.rows import show_size
 from coord.cli.stdio import show
 from coord.command_base.errors import CommandError, bad_arguments
 from coord.limits import LISTED_MAX
 from coord.protocol.connections import ORDERS, Connection
+from coord.text.sizes import show_size
 
 _HEADER = ("name", "user", "address", "protocol", "node", ">requests/s", ">bytes/s", ">watches", ">leases", ">behind")
 

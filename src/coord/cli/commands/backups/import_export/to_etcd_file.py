@@ -16,7 +16,6 @@ from coord.cli.commands.backups.snapshot.download import fetch, new_file
 from coord.cli.commands.backups.snapshot.replacing import check_object_is_replaceable
 from coord.cli.global_flags import Settings
 from coord.cli.output.printer import Report
-from coord.cli.output.rows import human_bytes
 from coord.cli.signals import Interrupted, interruptible
 from coord.cli.stdio import show, show_progress
 from coord.command_base.errors import CommandError, bad_arguments, file_errors
@@ -26,6 +25,7 @@ from coord.etcd.files.from_etcd import joined
 from coord.etcd.files.to_etcd import write_etcd
 from coord.limits import MIB
 from coord.text.shell import for_shell
+from coord.text.sizes import human_bytes
 
 
 @contextmanager

@@ -11,7 +11,6 @@ from typing import TYPE_CHECKING, BinaryIO
 
 from attrs import evolve, frozen
 
-from coord.cli.output.rows import human_bytes
 from coord.cli.stdio import show_message, show_progress
 from coord.command_base.errors import CommandError
 from coord.copying.bucket.failures import DeniedError, MissingError, OddNameError
@@ -19,6 +18,7 @@ from coord.copying.bucket.names import Named, backups_among, highest, newest
 from coord.copying.bucket.url import BucketUrl, parse_url
 from coord.errors import DamageError
 from coord.text.shell import for_shell
+from coord.text.sizes import human_bytes
 
 if TYPE_CHECKING:
     from _typeshed import WriteableBuffer

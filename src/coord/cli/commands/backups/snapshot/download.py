@@ -16,7 +16,6 @@ from attrs import evolve
 
 from coord.cli.commands.backups.snapshot.replacing import check_file_is_replaceable
 from coord.cli.global_flags import Settings
-from coord.cli.output.rows import human_bytes
 from coord.cli.stdio import show_message, show_progress
 from coord.client.core.retry import is_outage
 from coord.command_base.errors import CommandError, NotYetError
@@ -25,6 +24,7 @@ from coord.errors import CoordError, DeadlineExceeded, FailedPrecondition, Resou
 from coord.limits import KIB, MIB
 from coord.store.snapshot.contents import Contents, inspect
 from coord.store.snapshot.file import Read
+from coord.text.sizes import human_bytes
 
 if TYPE_CHECKING:
     from coord.client.sync.client import BlockingClient

@@ -11,11 +11,11 @@ from coord.cli.commands.backups.snapshot.bucket import storage_of
 from coord.cli.flags import Parsed
 from coord.cli.global_flags import Settings
 from coord.cli.output.printer import Report
-from coord.cli.output.rows import human_bytes
 from coord.cli.stdio import show
 from coord.command_base.errors import bad_arguments, file_errors
 from coord.copying.bucket.names import backups_among
 from coord.copying.bucket.url import EXAMPLE, is_url, parse_url
+from coord.text.sizes import human_bytes
 
 
 def _list(line: Parsed, settings: Settings) -> None:

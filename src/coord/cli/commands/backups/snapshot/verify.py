@@ -13,10 +13,10 @@ from coord.cli.commands.backups.snapshot.files import (
 from coord.cli.flags import Parsed
 from coord.cli.global_flags import Settings
 from coord.cli.output.printer import Report
-from coord.cli.output.rows import human_bytes
 from coord.cli.stdio import show
 from coord.command_base.errors import file_errors
 from coord.store.snapshot.contents import Contents
+from coord.text.sizes import human_bytes
 
 
 def _verify(line: Parsed, settings: Settings) -> None:

@@ -19,7 +19,6 @@ from coord.cli.commands.monitoring.explain.key_history.ends import End, Holding,
 from coord.cli.commands.monitoring.explain.key_history.search import Found
 from coord.cli.commands.monitoring.explain.key_history.sentences import Wording
 from coord.client.admin.authors import Author
-from coord.explain.event import span
 from coord.explain.fact_wording import advice_of, summary_of
 from coord.explain.facts import Actor, Cause, Facts, How, Loss
 from coord.explain.incident import Incident
@@ -27,6 +26,7 @@ from coord.explain.questions import NAMESPACE_HINT, Question, is_short_stall
 from coord.explain.rules.holders import KINDS
 from coord.mvcc.locks.lock_rules import is_user_agent
 from coord.protocol.authors import CLUSTER, EXPIRY, IMPORT, REVOKE
+from coord.text.durations import span
 from coord.types import host_of
 
 _TTL_S_ASSUMED: Final = 10

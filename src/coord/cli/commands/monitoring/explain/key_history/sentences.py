@@ -15,10 +15,11 @@ from coord.cli.commands.monitoring.explain.key_history.search import Found, Held
 from coord.client.admin.locks import LockRequest, LockStatus
 from coord.client.work_keys.job_status import JobStatus
 from coord.client.work_keys.records import LOST, RUNNING, RunRecord
-from coord.explain.event import counted, listed, show_second, show_time, span
+from coord.explain.event import counted, listed, show_second, show_time
 from coord.explain.fact_wording import thing_of, wait_of
 from coord.mvcc.locks.holders import INSTANCES
 from coord.protocol.locks import is_named_after, prefix_of
+from coord.text.durations import span
 from coord.text.printable import printable
 from coord.types import KeyValue, host_of
 
