@@ -1,21 +1,20 @@
-"""The metrics of a node, and their Prometheus text format (0.0.4).
+"""The metrics of a node, and the page from which Prometheus reads them.
 
 `etcd_metrics.py` lists those that etcd has too, so that dashboards and alerts carry over. On the hot path, counting is
 `metrics.put_total += 1` and nothing more. Gauges are set at each scrape, by the functions in `collectors`.
-
-The text is made here, since the usual library would cost an idle node a sixth of its memory.
 """
 
 from __future__ import annotations
 
 from bisect import bisect_left
 from collections import defaultdict
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from typing import Any, Final
 
 from attrs import define, field, fields
 
 from coord.observe.etcd_metrics import GRPC_CODES, GRPC_FAMILIES, RENAMED, SAME_NAMES
+from coord.text.prometheus import Series, escape_label, family_lines
 
 CONTENT_TYPE: Final = "text/plain; version=0.0.4; charset=utf-8"
 
@@ -369,10 +368,6 @@ class Metrics:
     """Callbacks that run at each scrape. Each one updates the gauges of the component that registered it."""
 
 
-Series = list[tuple[str, Any]]
-"""The time series of one metric family, each as a pair of its formatted labels and its value."""
-
-
 def render(metrics: Metrics, prefix: str = "coord_") -> str:
     """Run the collectors, and return the text of all metrics."""
     for collect in metrics.collectors:
@@ -393,19 +388,19 @@ def render(metrics: Metrics, prefix: str = "coord_") -> str:
         of_etcd |= {name: ("gauge", *family) for name, family in _with_labels_of_etcd(metrics).items()}
         exported |= {f"etcd_{name}": family for name, family in of_etcd.items()}
     exported |= {name: (*GRPC_FAMILIES[name], series) for name, series in _grpc_series(metrics).items()}
-    return "".join([line for name, family in exported.items() for line in _lines(name, *family)])
+    return "".join([line for name, family in exported.items() for line in family_lines(name, *family)])
 
 
 def _series(label: str, value: Any) -> Series:
     if not label:
         return [] if value is None else [("", value)]
-    return [(f'{label}="{_escape(text)}"', one) for text, one in sorted(value.items())]
+    return [(f'{label}="{escape_label(text)}"', one) for text, one in sorted(value.items())]
 
 
 def _with_labels_of_etcd(metrics: Metrics) -> dict[str, tuple[str, Series]]:
     """Return the help text and series of the gauges that need different labels when exported under etcd's names."""
     release = metrics.etcd_release
-    local = _escape("".join(metrics.server_id))
+    local = escape_label("".join(metrics.server_id))
     peers = [(f'Local="{local}",{remote}', one) for remote, one in _series("Remote", metrics.network_active_peers)]
     meaning = "Always 1; the label is the release of etcd whose API is served."
     return {
@@ -437,22 +432,3 @@ def _grpc_series(metrics: Metrics) -> dict[str, Series]:
             sent.append((labels, sum(method.handled) if is_unary else method.sent))
             durations.append((labels, method.durations))
     return families
-
-
-def _lines(name: str, kind: str, meaning: str, series: Series) -> Iterator[str]:
-    yield f"# HELP {name} {meaning}\n# TYPE {name} {kind}\n"
-    for labels, value in series:
-        braces = f"{{{labels}}}" if labels else ""
-        if isinstance(value, Histogram):
-            below = 0
-            before = f"{labels}," if labels else ""
-            for bound, count in zip((*map("{:g}".format, value.bounds), "+Inf"), value.counts, strict=True):
-                below += count
-                yield f'{name}_bucket{{{before}le="{bound}"}} {below}\n'
-            yield f"{name}_sum{braces} {value.sum:.9g}\n{name}_count{braces} {below}\n"
-        else:
-            yield f"{name}{braces} {value}\n"
-
-
-def _escape(text: str) -> str:
-    return text.replace("\\", r"\\").replace('"', r"\"").replace("\n", r"\n")

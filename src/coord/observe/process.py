@@ -9,6 +9,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from coord.text.prometheus import single_value
+
 _PROC: Final = Path("/proc/self")
 _START_FIELD: Final = 19
 _VIRTUAL_FIELD: Final = 20
@@ -49,8 +51,4 @@ def render_process() -> str:
             "process_resident_memory_bytes": int(stat[_RESIDENT_FIELD]) * resource.getpagesize(),
             "process_open_fds": len(list(_PROC.joinpath("fd").iterdir())),
         }
-    lines = []
-    for name, value in figures.items():
-        kind, meaning = PROCESS_FIGURES[name]
-        lines.append(f"# HELP {name} {meaning}\n# TYPE {name} {kind}\n{name} {value}\n")
-    return "".join(lines)
+    return "".join(single_value(name, *PROCESS_FIGURES[name], value) for name, value in figures.items())

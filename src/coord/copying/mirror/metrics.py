@@ -12,6 +12,7 @@ from socket import AF_INET6
 from coord.client.connection.endpoints import parse_endpoint
 from coord.command_base.errors import CommandError
 from coord.copying.mirror.engine import Mirror
+from coord.text.prometheus import single_value
 
 _READ_TIMEOUT_S = 5.0
 """The socket timeout for a metrics request. Requests are served one at a time, so a slow client must not block the
@@ -21,16 +22,13 @@ next."""
 def page(mirror: Mirror) -> str:
     """Return the metrics as Prometheus reads them."""
     lag = mirror.lag
-    lines = []
-    for name, kind, value, meaning in (
+    figures = (
         ("lag_seconds", "gauge", lag.seconds(time.monotonic()), "Seconds that the target may lag behind the source."),
         ("lag_revisions", "gauge", lag.revisions, "Revisions of the source that may not be copied yet."),
         ("revision", "gauge", lag.revision, "The target has all changes of the source up to this revision."),
         ("changes_total", "counter", mirror.written, "Keys that were put or deleted in the target."),
-    ):
-        lines += [f"# HELP coord_mirror_{name} {meaning}", f"# TYPE coord_mirror_{name} {kind}"]
-        lines.append(f"coord_mirror_{name} {value}")
-    return "\n".join(lines) + "\n"
+    )
+    return "".join(single_value(f"coord_mirror_{name}", kind, meaning, value) for name, kind, value, meaning in figures)
 
 
 @contextmanager
