@@ -17,6 +17,7 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric.types import CertificateIssuerPrivateKeyTypes
 
 from coord.command_base.errors import CommandError, file_errors
+from coord.files.atomic_file import Replacement, create_new
 from coord.files.ownership import give_to_owner
 from coord.hosts.cert_subjects import CA_DAYS, CERTIFICATE_DAYS, LOOPBACK_HOSTS, read_host
 from coord.hosts.certs.issue import ALWAYS, KeyPair, is_signed, key_matches, make_ca, make_node
@@ -237,13 +238,13 @@ def write_all(directory: Path, pairs: Mapping[str, KeyPair], *, replace: bool) -
         files |= {path: pair.certificate_pem(), key_path: pair.key_pem()}
     try:
         with ExitStack() as undo:
-            staged = [(path, _stage(path, data, undo)) for path, data in files.items()]
+            staged = [_stage(path, data, undo) for path, data in files.items()]
             if not replace:
                 for path in files:
                     _claim(path)
                     undo.callback(path.unlink)
-            for path, fresh in staged:
-                fresh.replace(path)
+            for new in staged:
+                new.rename(is_durable=False)
             undo.pop_all()
     except OSError as error:
         raise CommandError(f"cannot write {error.filename or 'certificates'}: {error.strerror}") from None
@@ -252,7 +253,7 @@ def write_all(directory: Path, pairs: Mapping[str, KeyPair], *, replace: bool) -
 def _claim(path: Path) -> None:
     """Reserve `path` by creating it exclusively, so that only one of two concurrent commands succeeds."""
     try:
-        os.close(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, _KEY_MODE))
+        os.close(create_new(path, _KEY_MODE))
     except FileExistsError:
         hint = "pass --force to overwrite it"
         if path.stem == CA:
@@ -263,8 +264,8 @@ def _claim(path: Path) -> None:
         raise CommandError(f"{path} already exists", hint=hint) from None
 
 
-def _stage(path: Path, data: bytes, undo: ExitStack) -> Path:
-    """Write `data` to a temporary file next to `path`, and return that file's path. `undo` deletes it on failure."""
+def _stage(path: Path, data: bytes, undo: ExitStack) -> Replacement:
+    """Write `data` to a temporary file next to `path`. `undo` deletes it on failure."""
     if not path.parent.is_dir():
         path.parent.mkdir(parents=True, exist_ok=True)
         give_to_owner(path.parent)
@@ -272,16 +273,12 @@ def _stage(path: Path, data: bytes, undo: ExitStack) -> Path:
         raise IsADirectoryError(EISDIR, os.strerror(EISDIR), str(path))
     fresh = path.with_name(f".{path.name}.{token_hex(4)}")
     mode = _KEY_MODE if path.suffix == ".key" else _CERTIFICATE_MODE
-    descriptor = os.open(fresh, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode)
-    undo.callback(fresh.unlink, missing_ok=True)
-    with os.fdopen(descriptor, "wb") as file:
-        give_to_owner(fresh)
-        file.write(data)
-        file.flush()
-        os.fsync(descriptor)
-        with suppress(FileNotFoundError, PermissionError):
-            # Keep the owner of the existing file. If root renews the certificates, the node's user must still be able
-            # to read them.
-            owner = path.stat()
-            os.fchown(descriptor, owner.st_uid, owner.st_gid)
-    return fresh
+    new = undo.enter_context(Replacement(path, fresh, lambda part: create_new(part, mode)))
+    give_to_owner(fresh)
+    with suppress(FileNotFoundError, PermissionError):
+        # Keep the owner of the existing file. If root renews the certificates, the node's user must still be able to
+        # read them.
+        owner = path.stat()
+        os.fchown(new.file.fileno(), owner.st_uid, owner.st_gid)
+    new.write(data)
+    return new

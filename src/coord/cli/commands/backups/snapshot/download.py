@@ -21,6 +21,7 @@ from coord.client.core.retry import is_outage
 from coord.command_base.errors import CommandError, NotYetError
 from coord.command_base.wait import Wait
 from coord.errors import CoordError, DeadlineExceeded, FailedPrecondition, ResourceExhausted, Unavailable
+from coord.files.atomic_file import Replacement
 from coord.limits import KIB, MIB
 from coord.store.snapshot.contents import Contents, inspect
 from coord.store.snapshot.file import Read
@@ -176,24 +177,12 @@ def new_file(path: Path) -> Iterator[BinaryIO]:
     """
     check_file_is_replaceable(path)
     path = path.resolve()
-    part = path.with_name(f".{path.name}.part")
-    descriptor = _open_part(part)
-    try:
-        with os.fdopen(descriptor, "w+b") as file:
-            yield file
-            file.flush()
-            os.fsync(descriptor)
-            check_file_is_replaceable(path)  # another file may have appeared during a long download
-            # Rename before closing, while the file lock is still held, so that no other save can write to this file.
-            part.replace(path)
-    except BaseException:
-        part.unlink()
-        raise
-    directory = os.open(path.parent, os.O_RDONLY)
-    try:
-        os.fsync(directory)
-    finally:
-        os.close(directory)
+    with Replacement(path, path.with_name(f".{path.name}.part"), _open_part) as new:
+        yield new.file
+        new.sync()
+        check_file_is_replaceable(path)  # another file may have appeared during a long download
+        # Rename before closing, while the file lock is still held, so that no other save can write to this file.
+        new.rename()
 
 
 def _open_part(part: Path) -> int:

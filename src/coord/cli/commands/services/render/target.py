@@ -22,7 +22,7 @@ from coord.cli.daemon_status import Status
 from coord.cli.guardian.launcher import CommandExit
 from coord.cli.guardian.process import kill
 from coord.command_base.errors import CommandError
-from coord.files.atomic_file import write_atomically
+from coord.files.atomic_file import Replacement, write_atomically
 
 FILE_VARIABLE: Final = "COORD_RENDER_FILE"
 MODE: Final = 0o600
@@ -109,8 +109,11 @@ class Target:
         # The temporary file is hidden, so that patterns such as conf.d/* do not match it. It keeps the extension,
         # because some checks depend on that.
         part = self._path.with_name(f".{secrets.token_hex(4)}.{self._path.name}")
-        try:
-            self._write(part, content)
+        with self._creating():
+            new = Replacement(self._path, part)
+        with new:
+            self._set_permissions(new.file.fileno())
+            new.write(content)
             if self._check:
                 words = ["/bin/sh", "-c", self._check.replace("{}", shlex.quote(str(part)))]
                 await self._run(words, part, f"{self._path} was not changed, because the check")
@@ -118,33 +121,23 @@ class Target:
                 with self._creating():
                     write_atomically(self._due, "", 0o644)
             with self._step("cannot rename the new file over it, which fails if it is a mount point of its own"):
-                part.replace(self._path)
+                new.rename(is_durable=False)
             self._is_due = bool(self._command)
-        finally:
-            # Where the file could not be created, this fails too, and would hide the first error.
-            with suppress(OSError):
-                part.unlink()
 
-    def _write(self, part: Path, content: bytes) -> None:
-        """Create the new file, with the owner, the mode and the ACL of the old one if there is one."""
-        with self._creating():
-            descriptor = os.open(part, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
-        with os.fdopen(descriptor, "wb") as file:
-            mode = self._mode
-            if self._path.exists():
-                old = self._path.stat()
-                with self._step(f"cannot give the new file the old one's owner and group, {old.st_uid}:{old.st_gid}"):
-                    os.fchown(descriptor, old.st_uid, old.st_gid)
-                # Copy the ACL before the mode. On a file with an ACL, the mode's group bits are the ACL mask, so
-                # setting them first would briefly grant those permissions to the file's group.
-                with self._step("cannot give the new file the old one's ACL"):
-                    _copy_attributes(self._path, descriptor)
-                mode = stat.S_IMODE(old.st_mode)
-            with self._step(f"cannot give the new file the mode {mode:o}"):
-                os.fchmod(descriptor, mode)
-            file.write(content)
-            file.flush()
-            os.fsync(descriptor)
+    def _set_permissions(self, descriptor: int) -> None:
+        """Give the new file the owner, the mode and the ACL of the old one, if there is one."""
+        mode = self._mode
+        if self._path.exists():
+            old = self._path.stat()
+            with self._step(f"cannot give the new file the old one's owner and group, {old.st_uid}:{old.st_gid}"):
+                os.fchown(descriptor, old.st_uid, old.st_gid)
+            # Copy the ACL before the mode. On a file with an ACL, the mode's group bits are the ACL mask, so setting
+            # them first would briefly grant those permissions to the file's group.
+            with self._step("cannot give the new file the old one's ACL"):
+                _copy_attributes(self._path, descriptor)
+            mode = stat.S_IMODE(old.st_mode)
+        with self._step(f"cannot give the new file the mode {mode:o}"):
+            os.fchmod(descriptor, mode)
 
     def _creating(self) -> AbstractContextManager[None]:
         return self._step(f"cannot create a file in the directory {self._path.parent}")
