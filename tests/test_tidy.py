@@ -189,6 +189,7 @@ HOMES = {
     "orjson": {"observe", "explain", "etcd", "node", "copying", "cli.commands.monitoring.explain"},
     "pytest": {"testing"},
     "structlog": {"observe"},
+    "tomlkit": {"hosts.profile_edits"},
     "trio": {"transport", "loops", "etcd", "node", "server", "client", "cli", "hosts", "testing"},
     "trio_websocket": {"transport"},
     "websockets": {"transport"},
@@ -554,6 +555,11 @@ def test_cryptography_is_imported_lazily_and_only_by_the_certificate_tools() -> 
     users = {module.name for module in MODULES for _, name in imports(module) if name.startswith("cryptography")}
     assert {name.rpartition(".")[0] for name in users - {"hosts.certs"}} == {"hosts.certs"}
     assert "cryptography" not in loaded_by("import coord.cli.commands.users.cert")
+
+
+@pytest.mark.slow
+def test_tomlkit_is_imported_only_for_an_edit() -> None:
+    assert "tomlkit" not in loaded_by("import coord.hosts.profile_edits")
 
 
 @pytest.mark.slow

@@ -35,10 +35,11 @@ def encoding_of(head: bytes) -> str:
     return UTF_16 if head.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)) else "utf-8-sig"
 
 
-def decode_text(data: bytes) -> str:
+def decode_text(data: bytes, *, keeps_crlf: bool = False) -> str:
     """Decode a file as UTF-8, or in the encoding that its byte order mark indicates, and normalize line endings.
 
-    Raises `ValueError`, with advice for the user, if the file cannot be decoded.
+    `keeps_crlf` is for text that will be written back. Raises `ValueError`, with advice for the user, if the file
+    cannot be decoded.
     """
     try:
         text = data.decode(encoding_of(data))
@@ -50,7 +51,7 @@ def decode_text(data: bytes) -> str:
             "the file contains NUL bytes, so it may be UTF-16 without a byte order mark; save the file as UTF-8"
         )
     # Old editors end lines with a bare carriage return, which TOML does not accept.
-    return text.replace("\r\n", "\n").replace("\r", "\n")
+    return re.sub(r"\r(?!\n)", "\n", text) if keeps_crlf else text.replace("\r\n", "\n").replace("\r", "\n")
 
 
 def parse_toml(text: str) -> dict[str, Any]:

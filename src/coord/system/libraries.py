@@ -26,6 +26,7 @@ REQUIREMENTS: Final = {
     "lmdb": "lmdb>=3.0.0,<4",
     "orjson": "orjson>=3.10",
     "structlog": "structlog>=25.1",
+    "tomlkit": "tomlkit>=0.15.3",
     "trio": "trio>=0.30,<1",
     "trio_websocket": "trio-websocket>=0.12.2,<1",
     "websockets": "websockets>=15,<18",
