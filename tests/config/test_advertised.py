@@ -49,6 +49,6 @@ def test_a_node_warns_at_its_start() -> None:
     assert [line["url"] for line in log.of("config.url.unserved")] == ["http://127.0.0.1:1"]
 
 
-def test_the_error_names_a_repeated_setting_and_both_lines() -> None:
-    with pytest.raises(ConfigError, match="name is set in line 1 and again in line 3"):
+def test_the_error_names_the_line_of_a_repeated_setting() -> None:
+    with pytest.raises(ConfigError, match="not valid TOML: .*at line 3"):
         load({"config-file": "coord.toml"}, {}, lambda _: 'name = "a"\n# name = "b"\nname = "c"\n')

@@ -42,8 +42,8 @@ def test_encoding_and_line_endings_do_not_change_the_config(data: bytes) -> None
     [
         (TEXT.encode("cp1252"), "line 3 is not valid UTF-8; save the file as UTF-8"),
         ("name = 'n1'\n".encode("utf-16-le"), "save the file as UTF-8"),
-        ("# “fine”\nname = “n1”\n".encode(), r"line 2 contains the character '\\u201c', .* type a plain \" instead"),
-        ("name\u00a0= 'n1'\n".encode(), r"line 1 contains the character '\\xa0', .* type a blank instead"),
+        ("# “fine”\nname = “n1”\n".encode(), r"not valid TOML: .* \(at line 2, column 8\)$"),
+        ("name\u00a0= 'n1'\n".encode(), r"not valid TOML: .* \(at line 1, column 5\)$"),
         (b'data-dir = "/var/lib/coord "\n', "without leading or trailing whitespace"),
         (b"election-timeout = 5\n", "without a unit, 5 means milliseconds: did you mean 5s"),
     ],

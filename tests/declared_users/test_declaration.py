@@ -92,7 +92,7 @@ def test_users_share_the_quota_of_a_prefix():
     [
         ("# nothing", "the file declares nothing"),
         ("users:\n  shop: {}", "the file is not valid TOML: .* line 1"),
-        ("[users.a]\nprefix = “a/”", "line 2 contains .* word processor"),
+        ("[users.a]\nprefix = “a/”", "not valid TOML: .*at line 2"),
         ("[users.a]\n[users.a]", "twice"),
         ("a." * 500 + "a = 1", "too many nested lists, tables or dotted names"),
         ("a = " + "[" * 5000, "too many nested lists, tables or dotted names"),

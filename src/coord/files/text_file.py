@@ -9,21 +9,12 @@ from typing import Any, Final
 
 UTF_16: Final = "utf-16"
 
-_TYPOGRAPHIC: Final = {
-    "\u00a0": "a blank",
-    "\u201c": 'a plain "',
-    "\u201d": 'a plain "',
-    "\u201e": 'a plain "',
-    "\u2018": "a plain '",
-    "\u2019": "a plain '",
-}
 _LINE_DOTS_MAX: Final = 100
 _STRINGS_AND_COMMENTS: Final = re.compile(
     r"""(?s)"{3}(?:\\.|[^\\])*?(?:"{3,5}|\\?\Z)|'{3}.*?'{3,5}|"(?:[^"\\\n]|\\.)*+"?|'[^'\n]*+'?|#[^\n]*+"""
 )
 """Each character can match in only one way, and an unclosed string matches too. Otherwise the time would double with
 each backslash in such a string."""
-_ASSIGNMENT: Final = re.compile(r"""\s*["']?([\w-]+)["']?\s*=""")
 
 
 def encoding_of(head: bytes) -> str:
@@ -65,34 +56,7 @@ def parse_toml(text: str) -> dict[str, Any]:
             with suppress(RecursionError):
                 return tomllib.loads(text)
         except ValueError as error:
-            raise ValueError(
-                f"the file is not valid TOML: {error}{typography_hint(text) or _repetition_hint(text)}"
-            ) from None
+            raise ValueError(f"the file is not valid TOML: {error}") from None
     raise ValueError(
         "the file has too many nested lists, tables or dotted names: put each setting on a line of its own"
     )
-
-
-def _repetition_hint(text: str) -> str:
-    """Return a hint that names the first duplicate setting, or an empty string. `tomllib`'s error does not name it."""
-    first_lines: dict[str, int] = {}
-    for number, line in enumerate(text.split("\n"), 1):
-        if line.lstrip().startswith("["):
-            # A new TOML table starts on this line. It may repeat the setting names of earlier tables, so forget those.
-            first_lines.clear()
-        if (match := _ASSIGNMENT.match(line)) and (first := first_lines.setdefault(match[1], number)) != number:
-            return f"; {match[1]} is set in line {first} and again in line {number}: keep one of them"
-    return ""
-
-
-def typography_hint(text: str) -> str:
-    """Return a hint about the first typographic quote or space outside comments, or an empty string."""
-    for number, line in enumerate(text.split("\n"), 1):
-        settings = line.partition("#")[0]
-        for character, plain in _TYPOGRAPHIC.items():
-            if character in settings:
-                return (
-                    f"; line {number} contains the character {character!a}, probably pasted from a web page or a word "
-                    f"processor: type {plain} instead"
-                )
-    return ""

@@ -46,7 +46,7 @@ def test_a_profile_is_read_as_it_was_written(password: str, tmp_path: Path) -> N
         ("", "endpoints must be set to a list of strings, such as"),
         ("endpoints = []", "no endpoint"),
         ("password = secret", "not valid TOML"),
-        ('password =\u00a0"secret"', "type a blank instead"),
+        ('password =\u00a0"secret"', "at line 1, column 11"),
         ("a." * 500 + "a = 1", "too many nested"),
         ("pasword = 'secret'", "unknown setting 'pasword'"),
         ("user = 1", "must be a quoted string"),

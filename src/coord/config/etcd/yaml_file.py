@@ -9,7 +9,6 @@ from decimal import Decimal
 from typing import Any, Final
 
 from coord.config.etcd.flags import DURATIONS, EXPERIMENTAL, NAMES
-from coord.files.text_file import typography_hint
 from coord.text.redaction import HIDDEN
 
 _SECTIONS: Final = {
@@ -39,6 +38,14 @@ _EXPONENTIAL: Final = re.compile(r"[0-9]\.?[0-9]{0,18}[eE]\+?[0-9]{1,2}")
 """Matches a number in exponent notation, such as `8.589934592e+09`, which is how Helm renders large integers."""
 _ANY_TEXT: Final = ("name", "initial-cluster-token")
 _WANTED: Final = "expected YAML, with lines such as name: n1. For a TOML file, use `coord serve`"
+_TYPOGRAPHIC: Final = {
+    "\u00a0": "a blank",
+    "\u201c": 'a plain "',
+    "\u201d": 'a plain "',
+    "\u201e": 'a plain "',
+    "\u2018": "a plain '",
+    "\u2019": "a plain '",
+}
 
 
 def read_yaml(text: str) -> list[tuple[str, str, str]]:
@@ -47,7 +54,7 @@ def read_yaml(text: str) -> list[tuple[str, str, str]]:
 
     # Refuse typographic characters such as non-breaking spaces, which YAML treats as letters. A key that is indented
     # with one would be ignored as unknown, even if it is the key that sets the trusted CA.
-    if hint := typography_hint(text):
+    if hint := _typography_hint(text):
         raise ValueError(hint.removeprefix("; "))
     try:
         # Parse only into YAML nodes, which keep each value as it was written. Loading Python objects would turn the
@@ -120,3 +127,16 @@ def _text(key: str, node: Any) -> str:
 
 def _is_null(node: Any) -> bool:
     return bool(node.tag.endswith(":null"))
+
+
+def _typography_hint(text: str) -> str:
+    """Return a hint about the first typographic quote or space outside comments, or an empty string."""
+    for number, line in enumerate(text.split("\n"), 1):
+        settings = line.partition("#")[0]
+        for character, plain in _TYPOGRAPHIC.items():
+            if character in settings:
+                return (
+                    f"; line {number} contains the character {character!a}, probably pasted from a web page or a word "
+                    f"processor: type {plain} instead"
+                )
+    return ""

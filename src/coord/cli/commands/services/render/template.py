@@ -26,6 +26,7 @@ from coord.client.recipes.views.cache.state import CacheState
 from coord.client.recipes.views.discovery.state import ServiceView
 from coord.command_base.errors import CommandError, file_errors
 from coord.errors import CoordError
+from coord.files.text_file import encoding_of
 from coord.limits import MIB
 from coord.types import KeyValue
 
@@ -208,8 +209,12 @@ def _load(path: Path) -> jinja2.Template:
         source = file.read(TEMPLATE_BYTES_MAX + 1)
     if len(source) > TEMPLATE_BYTES_MAX:
         raise CommandError(f"{path}: a template must be at most {TEMPLATE_BYTES_MAX // MIB} MiB in size")
+    try:
+        text = source.decode(encoding_of(source))
+    except ValueError as error:
+        raise CommandError(f"{path} is not a valid template: {error}") from error
     # Jinja2 normalizes all line endings to one style, so choose the style that most of the template's lines have.
-    is_crlf = 2 * source.count(b"\r\n") > source.count(b"\n")
+    is_crlf = 2 * text.count("\r\n") > text.count("\n")
     sandbox = _Sandbox(
         undefined=StrictUndefined, keep_trailing_newline=True, newline_sequence="\r\n" if is_crlf else "\n"
     )
@@ -218,7 +223,7 @@ def _load(path: Path) -> jinja2.Template:
     sandbox.filters.update(FILTERS)
     sandbox.tests.update({name: _expecting(sandbox.tests[name]) for name in _DEFINED_TESTS})
     try:
-        tree = Checks().visit(_AttributesAsItems().visit(sandbox.parse(source.decode("utf-8-sig"))))
+        tree = Checks().visit(_AttributesAsItems().visit(sandbox.parse(text)))
         return sandbox.from_string(tree.set_environment(sandbox))
     except TemplateSyntaxError as error:
         raise CommandError(f"{path}:{error.lineno}: {error.message}") from error
