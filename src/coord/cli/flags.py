@@ -1,6 +1,7 @@
 """Parses flags as etcdctl does: anywhere on the line, `--flag value`, `--flag=value`, `--flag=false`, `-wjson`.
 
-Pure. The error texts are those of etcdctl's parser, because scripts match them.
+Pure. The error texts are those of etcdctl's parser, because scripts match them. The parsers of click and argparse
+have other texts, and do not take `--flag=false` for a flag that needs no value.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Lays out all tables: in plain columns, or in a frame. A title that begins with `>` marks a column of numbers."""
+"""Lays out all tables: in plain columns, or in a frame. A title that begins with `>` marks a column of numbers.
+
+The frame copies that of etcdctl byte for byte, with its wrapping and alignment, which no Python library does.
+"""
 
 # ruff: noqa: D102  # `Printer` documents the methods
 from __future__ import annotations

@@ -1,6 +1,7 @@
 """Encodes and decodes the messages of `schema` in protobuf's wire format.
 
-A message is a plain list of field values. Creating objects or dicts would dominate the cost of small messages.
+A message is a plain list of field values. The package `protobuf` creates an object for each message, and objects or
+dicts would dominate the cost of small messages.
 """
 
 from __future__ import annotations

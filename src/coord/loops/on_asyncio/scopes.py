@@ -3,6 +3,9 @@
 A cancelled task gets one `CancelledError`, as usual in asyncio, and may wait again while it cleans up. Under Trio, it
 would get an exception at each wait. On both loops, work that must be finished runs in a shielded scope. A cancellation
 that arrives during a shielded scope is held back, and delivered afterwards.
+
+anyio has such scopes too, but it raises a cancellation again at every `await`, as Trio does. The cancellation for a
+lost lock would then break the cleanup code of a program that was written for asyncio.
 """
 
 from __future__ import annotations

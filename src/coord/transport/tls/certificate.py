@@ -1,6 +1,8 @@
 """Reads a node's own certificate, by means of a TLS handshake with itself in memory.
 
 Python's `ssl` module only parses certificates that were received from the other side of a handshake.
+
+`cryptography` could parse the file, but only OpenSSL knows what OpenSSL will accept, and the handshake asks OpenSSL.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """A minimal DER reader, for the fields of certificates and CRLs that Python's `ssl` does not expose. It does no I/O.
 
-`cryptography` could do this, but importing `cryptography.x509` costs too much: a node with TLS grows from 66 to 75 MiB,
-and a client with a certificate starts 0.1 s (a fifth) slower. Only a node that signs its own certificate loads that
-library. This code only locates fields, and leaves all verification to OpenSSL.
+`cryptography` could do this, but clients need this code, and a client must run with only attrs, cbor2 and websockets.
+That library would also cost a node with TLS 9 MiB, so only a node that signs its own certificate loads it. This code
+only locates fields, and leaves all verification to OpenSSL.
 """
 
 from __future__ import annotations

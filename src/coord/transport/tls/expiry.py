@@ -1,4 +1,7 @@
-"""Computes when a client certificate expires, and when clients and nodes should start to warn. It does no I/O."""
+"""Computes when a client certificate expires, and when clients and nodes should start to warn. It does no I/O.
+
+The dates are read with `der.py`, because a client must run without `cryptography`.
+"""
 
 from __future__ import annotations
 

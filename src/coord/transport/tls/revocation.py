@@ -1,7 +1,8 @@
 """Decides which open connections are no longer trusted after the CA file or the CRL changes. It does no I/O.
 
 TLS checks a certificate only during the handshake. Python has no certificate parser, but it does expose the serial
-number of the other side's certificate. This module searches the CRL for the DER encoding of that number.
+number of the other side's certificate. This module searches the CRL for the DER encoding of that number, and so
+needs no `cryptography`, which a client must run without.
 """
 
 from __future__ import annotations
