@@ -50,5 +50,5 @@ def test_a_node_warns_at_its_start() -> None:
 
 
 def test_the_error_names_the_line_of_a_repeated_setting() -> None:
-    with pytest.raises(ConfigError, match="not valid TOML: .*at line 3"):
+    with pytest.raises(ConfigError, match=r"not valid TOML: .*at line 3"):
         load({"config-file": "coord.toml"}, {}, lambda _: 'name = "a"\n# name = "b"\nname = "c"\n')

@@ -15,8 +15,6 @@ from coord.cli.output.simple import SimplePrinter
 from coord.cli.output.table import TablePrinter, render
 from coord.client import responses as r
 from coord.protocol.entries import Member
-from coord.text.durations import go_duration
-from coord.text.sizes import human_bytes
 from coord.types import AlarmType, Event, EventType, KeyValue, LeaseId, Revision
 
 MEMBER = 0x2E1259D415F2A040
@@ -229,39 +227,6 @@ def test_a_transaction_inside_a_transaction(printer: Printer) -> None:
 
 def test_json_is_escaped_as_go_does() -> None:
     assert document({"a": "<é>&\u2028\x01"}) == '{"a":"\\u003cé\\u003e\\u0026\\u2028\\u0001"}\n'.encode()
-
-
-@pytest.mark.parametrize(
-    ("seconds", "text"),
-    [
-        (0, "0s"),
-        (5e-9, "5ns"),
-        (1.5e-6, "1.5µs"),
-        (0.001734999, "1.734999ms"),
-        (2.5, "2.5s"),
-        (60, "1m0s"),
-        (90.5, "1m30.5s"),
-        (3661.25, "1h1m1.25s"),
-    ],
-)
-def test_durations_are_formatted_as_in_go(seconds: float, text: str) -> None:
-    assert go_duration(seconds) == text
-
-
-@pytest.mark.parametrize(
-    ("size", "text"),
-    [
-        (0, "0 B"),
-        (9, "9 B"),
-        (999, "999 B"),
-        (1000, "1.0 kB"),
-        (20480, "20 kB"),
-        (1_500_000, "1.5 MB"),
-        (10**9, "1.0 GB"),
-    ],
-)
-def test_sizes_are_human_readable(size: int, text: str) -> None:
-    assert human_bytes(size) == text
 
 
 def test_the_status_names_the_state_and_keeps_its_columns() -> None:

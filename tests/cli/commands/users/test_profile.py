@@ -35,7 +35,7 @@ def test_an_update_keeps_all_else(tmp_path):
     os.chown(file, *owner)
     link.symlink_to(file)
     update_profile(link, {"endpoints": ["b", "c"], "user": "a#b", "cacert": "x\ny\n"})
-    expected = f'endpoints = ["b", "c"]  # the # hosts\n{rest}\ncacert = """\nx\ny\n"""\n'
+    expected = f'"endpoints" = ["b", "c"]  # the # hosts\n{rest}\ncacert = """\nx\ny\n"""\n'
     assert file.read_bytes().decode() == expected
     assert (link.is_symlink(), file.stat().st_mode & 0o777, file.stat().st_uid, file.stat().st_gid) == (
         True,

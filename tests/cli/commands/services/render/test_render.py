@@ -135,9 +135,16 @@ def test_a_method_of_a_dictionary_is_passed_around_as_in_release_0_4(tmp_path, s
 
 
 @pytest.mark.parametrize("ending", ["\n", "\r\n"])
-def test_line_endings_stay_and_a_byte_order_mark_is_dropped(tmp_path, ending):
-    (tmp_path / "template").write_bytes(f"\ufeffa{ending}{{{{ 1 }}}}{ending}".encode())
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-16-le"])
+def test_line_endings_stay_and_a_byte_order_mark_is_dropped(tmp_path, ending, encoding):
+    (tmp_path / "template").write_bytes(f"\ufeffa{ending}{{{{ 1 }}}}{ending}".encode(encoding))
     assert Template(tmp_path / "template", print).render(None) == f"a{ending}1{ending}".encode()
+
+
+def test_a_template_that_is_not_text_is_refused(tmp_path):
+    (tmp_path / "template").write_bytes(b"\xe9")
+    with pytest.raises(CommandError, match="is not a valid template: 'utf-8' codec"):
+        Template(tmp_path / "template", print)
 
 
 def test_a_command_that_is_due_runs_at_the_next_start_and_then_no_more(render):
