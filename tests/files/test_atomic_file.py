@@ -5,6 +5,7 @@ import stat
 
 import pytest
 
+from coord.files import atomic_file
 from coord.files.atomic_file import Replacement, write_atomically
 
 
@@ -63,3 +64,28 @@ def test_the_temporary_file_of_another_writer_is_left_alone(path):
     with pytest.raises(FileExistsError):
         Replacement(path, part)
     assert part.read_text() == "of the next writer"
+
+
+def test_the_owner_is_set_only_if_asked_for(path, monkeypatch):
+    asked = []
+    monkeypatch.setattr(os, "fchown", lambda _, *owner: asked.append(owner))
+    monkeypatch.setattr(atomic_file, "give_to_owner", lambda part: asked.append(part.name))
+    write_atomically(path, "new", 0o600)
+    write_atomically(path, "new", 0o600, (12, 34), "7")
+    assert asked == [".file.part", (12, 34), ".file.part7"]
+
+
+def test_windows_is_spared_the_calls_that_it_lacks(path, syncs, monkeypatch):
+    monkeypatch.setattr(atomic_file, "IS_WINDOWS", True)
+    monkeypatch.delattr(os, "fchmod")
+    write_atomically(path, "newer", 0o600)
+    assert (syncs, path.read_text()) == ([(5, "old")], "newer")
+
+
+def test_no_descriptor_stays_open(path, monkeypatch):
+    synced = []
+    monkeypatch.setattr(os, "fsync", synced.append)
+    write_atomically(path, "new", 0o600)
+    for descriptor in synced:
+        with pytest.raises(OSError, match="Bad file descriptor"):
+            os.fstat(descriptor)

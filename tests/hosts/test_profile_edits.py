@@ -54,3 +54,7 @@ def test_text_stays_text(before, text):
 
 def test_only_escapes_of_toml_1_0_are_written():
     assert with_values("", {"password": "\x1b"}) == 'password = "\\U0000001b"\n'
+
+
+def test_a_value_that_does_not_change_keeps_its_quotes():
+    assert with_values("user = 'ab'\n", {"user": "ab"}) == "user = 'ab'\n"

@@ -12,6 +12,7 @@ from coord.text.durations import age_text, duration_text, go_duration, rough_age
         (5e-9, "5ns"),
         (1.5e-6, "1.5µs"),
         (0.001734999, "1.734999ms"),
+        (1, "1s"),
         (2.5, "2.5s"),
         (60, "1m0s"),
         (90.5, "1m30.5s"),
@@ -28,7 +29,8 @@ def test_a_setting_is_exact(ms: float, text: str) -> None:
 
 
 @pytest.mark.parametrize(
-    ("ms", "text"), [(-5000, "0s"), (59999, "59s"), (307000, "5m07s"), (3660000, "1h01m"), (90000000, "1d1h")]
+    ("ms", "text"),
+    [(-5000, "0s"), (59999, "59s"), (307000, "5m07s"), (3660000, "1h01m"), (86400000, "1d0h"), (90000000, "1d1h")],
 )
 def test_a_column_has_two_units(ms: float, text: str) -> None:
     assert age_text(ms) == text

@@ -10,9 +10,12 @@ from coord.text.sizes import human_bytes, show_size, size_bytes, size_text
     [
         (0, "0 B"),
         (9, "9 B"),
+        (10, "10 B"),
         (999, "999 B"),
         (1000, "1.0 kB"),
+        (10_000, "10 kB"),
         (20480, "20 kB"),
+        (10**21, "1000 EB"),
         (1_500_000, "1.5 MB"),
         (10**9, "1.0 GB"),
     ],

@@ -65,7 +65,7 @@ def go_duration(seconds: float) -> str:
     unit_ns, unit = next((each for each in _GO_UNITS if nanoseconds >= each[0]), (1, "ns" if nanoseconds else "s"))
     minutes, nanoseconds = divmod(nanoseconds, 60_000_000_000)
     whole, part = divmod(nanoseconds, unit_ns)
-    digits = f"{part:0{len(str(unit_ns)) - 1}d}".rstrip("0") if part else ""
+    digits = f"{part:0{len(str(unit_ns)) - 1}d}".rstrip("0")
     amount = f"{whole}.{digits}{unit}" if digits else f"{whole}{unit}"
     if not minutes:
         return amount
