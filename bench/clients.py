@@ -9,8 +9,8 @@ All servers run all the time: three nodes each of coord, etcd and ZooKeeper, and
 disk. The clients take turns, round by round, so that other work on the machine affects all. The first of `--sides` is
 compared with each other one. The result is the median of the rounds' ratios.
 
-Each load is a process of `bench/clientload.py` with one interpreter, because that bounds a Python client. The rows
-`put-1000` and `get-1000` have 1 000 tasks, or `--threads` threads if a client has only blocking calls.
+Each load is a process of `bench/loads/clientload.py` with one interpreter, because that bounds a Python client. The
+rows `put-1000` and `get-1000` have 1 000 tasks, or `--threads` threads if a client has only blocking calls.
 In `count-1`, `count-100` and `count-8x1`, one caller, 100 callers, or eight processes with one caller each add to one
 counter. etcd's clients have no counter, and are left out of these rows.
 
@@ -34,12 +34,12 @@ from typing import Any, TypeVar
 
 from attrs import define, frozen
 
-import sides
-from context import Context, Redis, ZooKeeper
-from rows import Row
+from harness import sides
+from harness.context import Context, Redis, ZooKeeper
+from harness.rows import Row
+from harness.sides import BENCH, ClusterSide
 from side_by_side import FILLING, TIMEOUT_MARGIN_S, running, shown, spread
 from side_by_side import load as fill
-from sides import BENCH, ClusterSide
 
 POOL = 50
 """The connections of redis-py, which needs one for each call. This is the default of its pool that waits."""
@@ -61,7 +61,7 @@ Server = ClusterSide | Context
 
 @frozen
 class Side:
-    """A Python client, with the name that `clientload.py` has for it."""
+    """A Python client, with the name that `loads/clientload.py` has for it."""
 
     name: str
     about: str
@@ -119,7 +119,7 @@ def load(side: Side, row: Row, endpoints: str, options: argparse.Namespace) -> R
     """Load a server once, by one or more processes of its own."""
     callers = min(row.clients, options.threads) if side.has_threads else row.clients
     command = [
-        *(sys.executable, str(BENCH / "clientload.py"), "--client", side.name, "--endpoints", endpoints),
+        *(sys.executable, str(BENCH / "run.py"), "clientload", "--client", side.name, "--endpoints", endpoints),
         *("--mode", row.mode, "--conns", str(row.conns), "--clients", str(callers)),
         *("--seconds", str(options.seconds), "--keys", str(options.keys), "--value-bytes", str(options.value_bytes)),
     ]

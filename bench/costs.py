@@ -48,8 +48,8 @@ from coord.server.platform import Platform
 from coord.server.tls.self_signed import SelfSignedCertificate, make_none
 from coord.transport.http2 import PREFACE
 from coord.transport.http2.frames import DATA, END_HEADERS, END_STREAM, HEADERS, PING, SETTINGS, WINDOW_UPDATE, frame
-from coordload import ACCOUNTS, transfer_once
 from launcher import free_port
+from loads.coordload import ACCOUNTS, transfer_once
 
 VALUE: Final = bytes(256)
 KEYS: Final = [b"%08d" % number for number in range(1_000)]

@@ -13,7 +13,7 @@
   first linearizable read, for different numbers of puts in its log. The node reads its whole log and store. It is
   measured with all revisions, and after compaction.
 
-Each curve has its own cluster. Each point of the first four is a closed-loop run of `bench/coordload.py`. The CPU
+Each curve has its own cluster. Each point of the first four is a closed-loop run of `bench/loads/coordload.py`. The CPU
 time is that of all nodes and the load, and shows what limits a point. If a curve fails, the error goes to standard
 error, and the others continue. The exit status is then 1.
 """
@@ -32,10 +32,10 @@ from pathlib import Path
 from typing import Any
 
 import coord
-from cluster import Cluster, running
 from coord.limits import KIB, MIB
-from plots import draw
-from sides import BENCH, QUOTA_BYTES, Usage, described, machine
+from harness.cluster import Cluster, running
+from harness.plots import draw
+from harness.sides import BENCH, QUOTA_BYTES, Usage, described, machine
 
 CONNECTIONS = 10
 CALLERS = 1_000
@@ -64,7 +64,7 @@ def load(cluster: Cluster, options: argparse.Namespace, mode: str, **sizes: int)
     flags = [f"--{name.replace('_', '-')}={size}" for name, size in sizes.items()]
     usage = Usage([node.pid for node in cluster.nodes])
     flags += [f"--endpoints={leader_first(cluster)}", f"--mode={mode}", f"--seconds={options.seconds}"]
-    report = json.loads(run("coordload.py", flags, options.seconds + TIMEOUT_MARGIN_S).splitlines()[-1])
+    report = json.loads(run("run.py", ["coordload", *flags], options.seconds + TIMEOUT_MARGIN_S).splitlines()[-1])
     operations = report["operations"]
     if not operations:
         raise RuntimeError(f"no call has ended within {options.seconds:g} s: raise --seconds")

@@ -28,9 +28,9 @@ import trio
 from attrs import asdict, define, field, frozen
 
 import coord
-from cluster import Cluster, metrics, running
 from coord.config import ServeConfig
 from coord.errors import CoordError, OutcomeUnknown
+from harness.cluster import Cluster, metrics, running
 from launcher import Server
 
 PREFIX = "w/"

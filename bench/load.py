@@ -23,7 +23,7 @@ from typing import Any
 import trio
 
 import coord
-from cluster import running
+from harness.cluster import running
 from launcher import Server
 
 ROWS = ((1, 1, 3_000), (100, 100, 30_000), (100, 1_000, 60_000), (10, 1_000, 60_000))

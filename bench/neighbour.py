@@ -28,8 +28,8 @@ from pathlib import Path
 from statistics import median
 from typing import Any, Final
 
-import sides
-from sides import ClusterSide
+from harness import sides
+from harness.sides import ClusterSide
 
 ROWS: Final = ("lists", "grpc-lists", "all", "grpc-all")
 """Those without limits come first."""

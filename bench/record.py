@@ -16,9 +16,9 @@ import sys
 from typing import Any, Final
 
 import coord
-import sides
+from harness import sides
+from harness.rows import ROWS
 from interpreter import describe
-from rows import ROWS
 
 RESULTS: Final = sides.BENCH / "results.json"
 _ALONE: Final = [row.name for row in ROWS if row.clients == 1 and row.unit == "/s"]

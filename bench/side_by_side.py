@@ -11,9 +11,9 @@ Both run all the time on the same file system, with the same quota and otherwise
 syncs on a majority before it acknowledges a write, and serves linearizable reads. The load alternates between them, so
 that other work on the machine affects both. The result is the median of the pairs' ratios.
 
-`bench/etcdload` loads etcd with its own Go client. `bench/coordload.py` loads coord with its own Trio client. Both have
-the same number of connections and callers, keys of 8 bytes and values of 256. In the rows `grpc-*`, etcd's client loads
-both. A single connection goes to the leader, and several go to all nodes in turn.
+`bench/etcdload` loads etcd with its own Go client. `bench/loads/coordload.py` loads coord with its own Trio client.
+Both have the same number of connections and callers, keys of 8 bytes and values of 256. In the rows `grpc-*`, etcd's
+client loads both. A single connection goes to the leader, and several go to all nodes in turn.
 
 CPU time is that of the three nodes, and of the load. Memory is the sum of the nodes' peaks of resident memory in
 that row. The sync time is the mean of the syncs of the log, as the nodes measure them. With `--check`, the exit status
@@ -39,14 +39,13 @@ from typing import Any
 
 from attrs import asdict, define, evolve, field
 
-import secured
-import sides
 from commands import source_of
-from context import CONTEXTS, Context
 from coord.node.storage.hash_check import GAP_S
+from harness import secured, sides
+from harness.context import CONTEXTS, Context
+from harness.rows import BEYOND, ROWS, Row
+from harness.sides import ClusterSide, Usage
 from launcher import until
-from rows import BEYOND, ROWS, Row
-from sides import ClusterSide, Usage
 
 TIMEOUT_MARGIN_S = 120.0
 """How much longer than planned a load may take, including connecting and closing."""

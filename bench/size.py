@@ -37,12 +37,12 @@ from attrs import asdict, define
 from websockets.sync.client import connect
 from websockets.typing import Subprotocol
 
-from cluster import metrics
 from coord.codec import decode, encode
 from coord.disk import RealDisk
 from coord.limits import MIB
 from coord.protocol.ops import SUBPROTOCOL, ClientMessage, Method, Op, ServerMessage
 from coord.store.store import open_store
+from harness.cluster import metrics
 from launcher import free_port
 from load import cpu_s, node
 

@@ -20,11 +20,11 @@ from contextlib import ExitStack, closing
 from pathlib import Path
 
 from clients import print_table
-from cluster import metrics
 from coord.limits import MIB
 from coord.protocol.ops import Method, Op
+from harness.cluster import metrics
+from harness.sides import Usage
 from launcher import Server
-from sides import Usage
 from size import SETTLE_S, RawClient, keys_of, memory_mib, watch
 
 CONNECTIONS = 500

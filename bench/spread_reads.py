@@ -24,10 +24,10 @@ from pathlib import Path
 import trio
 
 import coord
-from cluster import Cluster, running
-from coordload import callers, connected, fill
-from cycles import key
+from harness.cluster import Cluster, running
 from load import cpu_s
+from loads.coordload import callers, connected, fill
+from loads.cycles import key
 
 RATE_MIN_WITH_LIMIT = 1.2
 RATE_MIN = 0.9

@@ -38,13 +38,13 @@ import trio
 from attrs import asdict, define, field
 
 import coord
-from cluster import Cluster, metrics, running
 from coord.errors import CoordError
 from coord.limits import MIB
-from coordload import connected
-from cycles import key
+from harness.cluster import Cluster, metrics, running
+from harness.sides import QUOTA_BYTES
 from launcher import Server
-from sides import QUOTA_BYTES
+from loads.coordload import connected
+from loads.cycles import key
 
 FLAGS = (
     f"--quota-backend-bytes={QUOTA_BYTES}",

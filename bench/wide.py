@@ -25,8 +25,8 @@ from pathlib import Path
 
 from attrs import asdict
 
-import sides
 from commands import source_of
+from harness import sides
 from survey import tables
 from survey.catalogue import ROWS
 from survey.row import COORD, EARLIER, Row, Sample, missing

@@ -34,12 +34,12 @@ from pathlib import Path
 
 from attrs import define, evolve, frozen
 
-from bare_clients import BROKEN, CLIENTS, BareClient, NativeClient, Refused
 from coord.limits import LEASE_TTL_S_MAX
 from coord.protocol.ops import Method, Op
+from harness.timed_node import BEGAN, LONGEST, numbers_of
 from launcher import Server
-from timed_node import BEGAN, LONGEST, numbers_of
-from worst_rows import ROWS, STORES, Row, Send, Setting
+from loads.bare_clients import BROKEN, CLIENTS, BareClient, NativeClient, Refused
+from loads.worst_rows import ROWS, STORES, Row, Send, Setting
 
 PAUSE_MS_MAX = 400
 WAIT_MS_MAX = 1_000
@@ -139,7 +139,7 @@ class Bench:
         (self.directory / "pauses").write_bytes(bytes(16))
 
     def start(self, name: str) -> Server:
-        program = (str(Path(__file__).with_name("timed_node.py")), str(self.directory / "pauses"))
+        program = (str(Path(__file__).parent / "harness" / "timed_node.py"), str(self.directory / "pauses"))
         self.node = Server(self.directory / name, program=(sys.executable, *program, "serve"))
         self.node.spawn()
         self.node.wait_ready(START_TIMEOUT_S)

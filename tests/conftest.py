@@ -38,10 +38,11 @@ STAGES = ("test", *SLOW_STAGES, "test-nightly", *LONG_RUNS)
 """The targets of the Makefile that share out the tests."""
 OF_PROCESSES = (
     "tests/integration/",
-    *(f"tests/docs/test_{name}.py" for name in ("walkthrough", "members", "runbooks", "teams")),
+    "tests/docs/test_walkthrough.py",
+    *(f"tests/docs/operations/test_{name}.py" for name in ("members", "runbooks", "teams")),
 )
 """These run clusters of processes, and mostly wait. Beside a simulator of equal priority they would lack CPU."""
-LONG_FILES = ("tests/docs/", "tests/integration/test_upgrade.py", "tests/integration/test_bank.py")
+LONG_FILES = ("tests/docs/", "tests/integration/upgrades/test_upgrade.py", "tests/integration/programs/test_bank.py")
 """Among the tests of processes, these have a few tests that take minutes."""
 SIMULATED = ("tests/mvcc/", "tests/node/", "tests/raft/", "tests/simulation/")
 """CI runs their slow tests at a low priority, beside other stages. None of them may need real time or a port."""

@@ -325,9 +325,9 @@ def test_every_package_has_its_layer() -> None:
     assert {module.package for module in MODULES} - {"", "__main__"} <= known
 
 
-def test_no_folder_of_the_source_or_of_its_tests_has_too_many_files() -> None:
+def test_no_folder_of_code_has_too_many_files() -> None:
     """A reader can take in a short listing. Give some files that share a subject a folder of their own."""
-    roots = [SOURCE, *(ROOT / "tests" / package for package in set().union(*LAYERS))]
+    roots = [SOURCE, ROOT / "tests", ROOT / "simulators", ROOT / "bench"]
     files = [path for root in roots for path in root.rglob("*") if path.is_file() and path.suffix != ".pyc"]
     sizes = Counter(str(path.parent.relative_to(ROOT)) for path in files)
     assert not {folder: size for folder, size in sizes.items() if size > FOLDER_FILES_MAX}

@@ -1,5 +1,5 @@
 // Etcdload loads an etcd, or a coord, with etcd's own client, closed loop, and prints one line of JSON: what
-// bench/coordload.py does for coord, with the same options.
+// bench/loads/coordload.py does for coord, with the same options.
 package main
 
 import (

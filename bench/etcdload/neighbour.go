@@ -10,7 +10,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
-// The second team of bench/neighbour.py. bench/coordload.py does the same with coord's client.
+// The second team of bench/neighbour.py. bench/loads/coordload.py does the same with coord's client.
 const (
 	shopItems  = "shop/items/"
 	listLoops  = 8

@@ -1,8 +1,8 @@
 """Measures what programs behind HAProxy lose when their member is cut off from the other two.
 
-    python bench/balancer.py --check      the programs are spread evenly
-    python bench/balancer.py --restarted 4    the member has just restarted, and has only 4 programs
-    python bench/balancer.py --hang       the member is stopped by SIGSTOP instead
+    python bench/run.py balancer --check      the programs are spread evenly
+    python bench/run.py balancer --restarted 4    the member has just restarted, and has only 4 programs
+    python bench/run.py balancer --hang       the member is stopped by SIGSTOP instead
 
 HAProxy has plain TCP checks, which such a member passes. It has a port for each of `roundrobin`, `random` and
 `leastconn`, and counts the connections of each port separately. Each program has a client of its own, with the default
@@ -33,12 +33,12 @@ import trio
 from attrs import define, field
 
 import coord
-from cluster import HOST, Cluster
 from coord.cli.commands.nodes.dev.fault_proxy import LinkFault, Relay
 from coord.client.connection.endpoints import Endpoint
 from coord.client.connection.reconnect import dial_websocket
 from coord.errors import CoordError
 from coord.transport.link import Link
+from harness.cluster import HOST, Cluster
 from launcher import Server, free_port, until
 
 POLICIES = "roundrobin", "random", "leastconn"

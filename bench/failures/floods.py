@@ -1,7 +1,7 @@
 """Sends a node bytes that no client library would send, and measures the longest pause of its event loop.
 
-    python bench/floods.py              all rows
-    python bench/floods.py 'json-*'     some of them
+    python bench/run.py floods              all rows
+    python bench/run.py floods 'json-*'     some of them
 
 `worst_requests.py` has the requests that clients can make, and explains the figures. It needs Linux.
 """
@@ -24,7 +24,6 @@ from typing import Any
 from hpack import Encoder
 
 import coord
-from cluster import HOST
 from coord.codec import encode
 from coord.etcd.encoding.protobuf import write
 from coord.limits import CBOR_ITEMS_MAX, ETCD_MESSAGES_MAX, KIB, MIB, REQUESTS_OPEN_PER_CONNECTION
@@ -32,8 +31,9 @@ from coord.protocol.ops import SUBPROTOCOL, Method, Op
 from coord.transport.http2 import frames
 from coord.transport.http2.stream import pack_prefix
 from coord.transport.websocket.frames import masked_binary_frame
+from harness.cluster import HOST
+from harness.timed_node import LONGEST, numbers_of
 from launcher import Server
-from timed_node import LONGEST, numbers_of
 from worst_requests import PAUSE_MS_MAX, loop_s
 
 OPEN = REQUESTS_OPEN_PER_CONNECTION
@@ -182,7 +182,7 @@ def main(patterns: list[str]) -> int:
             pauses = Path(directory, "pauses")
             log = Path(directory, "log")
             pauses.write_bytes(bytes(16))
-            program = (str(Path(__file__).with_name("timed_node.py")), str(pauses))
+            program = (str(Path(__file__).parents[1] / "harness" / "timed_node.py"), str(pauses))
             node = Server(Path(directory), program=(sys.executable, *program, "serve"))
             node.spawn()
             try:

@@ -1,7 +1,7 @@
 """Stops the leader of three by SIGSTOP, and measures when a writer, a watcher and a lock waiter go on.
 
-    python bench/hung_leader.py
-    python bench/hung_leader.py -- --suspicion-timeout=200ms    flags for the nodes
+    python bench/run.py hung_leader
+    python bench/run.py hung_leader -- --suspicion-timeout=200ms    flags for the nodes
 
 Each has a client of its own, which has moved to the leader. The put and the release of the lock begin as it stops. With
 `--check`, the exit status is 1 if the watcher or the waiter is more than 200 ms behind the writer in the median.
@@ -18,7 +18,7 @@ from collections.abc import Awaitable, Callable
 import trio
 
 import coord
-from cluster import Cluster, running
+from harness.cluster import Cluster, running
 from launcher import Server
 
 BEHIND_MS_MAX = 200

@@ -1,6 +1,6 @@
 """Changes the leader of three nodes under load, and counts the snapshots that this costs, beside another revision.
 
-    python bench/leader_changes.py 1c5117a6
+    python bench/run.py leader_changes 1c5117a6
 
 A follower keeps only the tail of the log in memory. If it becomes the leader, and another member lacks more than that
 tail, that member needs a snapshot. In each round, a new cluster's leader is moved three times, and then killed.
@@ -17,10 +17,10 @@ from collections import Counter
 from pathlib import Path
 
 import coord
-import sides
 from commands import source_of
+from harness import sides
+from harness.sides import ClusterSide
 from side_by_side import running
-from sides import ClusterSide
 
 CALLERS_BY_VALUE_BYTES = {1_000_000: 10, 10_000: 300, 256: 1000}
 MOVES = 3

@@ -1,8 +1,8 @@
 """Runs a mixed load without faults, and shows whether memory, open files or threads keep growing.
 
-    python bench/leaks.py                  an hour, at about a third of one CPU
-    python bench/leaks.py --small-tables   the same, with a node's bounded tables full after a few minutes
-    python bench/leaks.py --minutes 1      a quick trial
+    python bench/run.py leaks                  an hour, at about a third of one CPU
+    python bench/run.py leaks --small-tables   the same, with a node's bounded tables full after a few minutes
+    python bench/run.py leaks --minutes 1      a quick trial
 
 Three nodes keep a minute of history, and all clients log in. Each round uses new names for its keys, locks, elections,
 queues and services, and removes them again. So the stored data stays small, but a table that keeps names grows.
@@ -38,12 +38,12 @@ from typing import Any, NamedTuple
 import trio
 
 import coord
-import secured
-from bare_clients import PASSWORD, GrpcClient, JsonClient
-from cluster import Cluster
 from coord import op
 from coord.limits import KIB
+from harness import secured
+from harness.cluster import Cluster
 from launcher import Server
+from loads.bare_clients import PASSWORD, GrpcClient, JsonClient
 
 FLAGS = ("--log-level=error", "--auto-compaction-mode=periodic", "--auto-compaction-retention=1m")
 VALUE = bytes(4096)

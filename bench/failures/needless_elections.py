@@ -1,7 +1,7 @@
 """Sends the leader of three the requests that block it longest, and counts the elections.
 
-    python bench/needless_elections.py
-    python bench/needless_elections.py --rows gets-many -- --suspicion-timeout=200ms    flags for the nodes
+    python bench/run.py needless_elections
+    python bench/run.py needless_elections --rows gets-many -- --suspicion-timeout=200ms    flags for the nodes
 
 The rows are those of `worst_requests.py`. Each gets a new cluster, which has seen no such stall yet. The exit status is
 1 if there was an election.
@@ -14,9 +14,9 @@ import sys
 import time
 from contextlib import ExitStack, closing, suppress
 
-from bare_clients import BROKEN, NativeClient, Refused
-from cluster import Cluster, metrics, running
-from worst_rows import ROWS, STORES, Row, Setting
+from harness.cluster import Cluster, metrics, running
+from loads.bare_clients import BROKEN, NativeClient, Refused
+from loads.worst_rows import ROWS, STORES, Row, Setting
 
 LONGEST = "gets-many,watches-many,leases-grant,leases-list,txn-wide-puts,puts-large,puts-many"
 SETTLE_S = 2.0

@@ -1,7 +1,7 @@
 """Measures whether the dials of lock holders delay the election when a lost quorum returns.
 
-    python bench/quorum_return.py
-    python bench/quorum_return.py --earlier ad2dce4f    with the client of that commit as a third side
+    python bench/run.py quorum_return
+    python bench/run.py quorum_return --earlier ad2dce4f    with the client of that commit as a third side
 
 Three nodes use TLS. Each holder has a client and a lock of its own, and all reach one follower, as behind a balancer
 whose other members are gone. The leader is killed, and the other follower is stopped by SIGSTOP. That follower
@@ -29,10 +29,10 @@ from pathlib import Path
 import trio
 
 import coord
-import secured
-from cluster import Cluster
 from commands import source_of
 from coord.errors import CoordError
+from harness import secured
+from harness.cluster import Cluster
 from launcher import Server, until
 
 OUTAGE_S = 6.0
@@ -69,7 +69,13 @@ def election_ms(holders: int, environ: dict[str, str]) -> float:
             cluster.start()
             leader = cluster.leader()
             reached, stopped = (node for node in cluster.nodes if node is not leader)
-            command = [sys.executable, __file__, f"--holders={holders}", f"--hold={reached.endpoint}"]
+            command = [
+                sys.executable,
+                str(Path(__file__).parents[1] / "run.py"),
+                "quorum_return",
+                f"--holders={holders}",
+                f"--hold={reached.endpoint}",
+            ]
             with subprocess.Popen(command, stdout=subprocess.PIPE, env=os.environ | environ) as load:
                 try:
                     assert load.stdout is not None

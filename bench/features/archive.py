@@ -1,7 +1,7 @@
 """Measures what `--archive-dir` costs, and how fast a restore replays the archive.
 
-    python bench/archive.py
-    python bench/archive.py --pairs 1 --seconds 2       a quick trial
+    python bench/run.py archive
+    python bench/run.py archive --pairs 1 --seconds 2       a quick trial
 
 Two clusters of three run all the time, one of them with an archive. The load alternates between them: A B A B. The
 median of the pairs' ratios counts. Then a backup from before the load is restored to the end of the archive.
@@ -20,17 +20,17 @@ from pathlib import Path
 from statistics import median
 from typing import Any
 
-from cluster import Cluster, running
 from coord.limits import ARCHIVE_INTERVAL_S, MIB
+from harness.cluster import Cluster, running
 
-LOAD = Path(__file__).with_name("coordload.py")
+LOAD = str(Path(__file__).parents[1] / "run.py"), "coordload"
 
 
 def load(cluster: Cluster, options: argparse.Namespace) -> dict[str, Any]:
     """Put for some seconds. Return the report, with the CPU time of the nodes."""
     before = cluster.metrics()["process_cpu_seconds_total"]
     flags = [f"--conns={options.conns}", f"--clients={options.clients}", f"--seconds={options.seconds}"]
-    command = [sys.executable, str(LOAD), f"--endpoints={cluster.endpoints}", "--mode=put", *flags]
+    command = [sys.executable, *LOAD, f"--endpoints={cluster.endpoints}", "--mode=put", *flags]
     report: dict[str, Any] = json.loads(subprocess.run(command, check=True, capture_output=True).stdout)
     spent_s = cluster.metrics()["process_cpu_seconds_total"] - before
     return report | {"node_us": spent_s / report["operations"] * 1e6}

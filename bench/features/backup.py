@@ -1,7 +1,7 @@
 """Compares the waits of writes with and without a backup at the same time.
 
-    python bench/backup.py --size-gb 4 --check     the exit status is 1 if the p99 rises by a quarter or more
-    python bench/backup.py --size-gb 0.1           a quick trial, some minutes
+    python bench/run.py backup --size-gb 4 --check     the exit status is 1 if the p99 rises by a quarter or more
+    python bench/run.py backup --size-gb 0.1           a quick trial, some minutes
 
 Three nodes hold the data, and get writes at a steady rate. `coord snapshot save` fetches a backup from the leader or
 from a follower, and reads it back, on the CPUs of the nodes. A backup takes minutes, and the speed of a shared
@@ -25,9 +25,9 @@ from statistics import median
 import trio
 
 import coord
-from cluster import Cluster, running
 from coord.limits import GIB, KIB
-from coordload import connected
+from harness.cluster import Cluster, running
+from loads.coordload import connected
 from steady import Load, Waits
 
 RATIO_MAX = 1.25

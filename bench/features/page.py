@@ -14,7 +14,7 @@ from statistics import median
 from playwright.sync_api import Page, sync_playwright
 
 import coord
-from cluster import Cluster, running
+from harness.cluster import Cluster, running
 from load import cpu_s
 
 LAYOUTS: dict[str, Callable[[int], str]] = {

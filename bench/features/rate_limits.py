@@ -22,9 +22,9 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 import coord
-from cluster import running
-from context import Redis
-from sides import Usage
+from harness.cluster import running
+from harness.context import Redis
+from harness.sides import Usage
 
 Admit = Callable[[str], Awaitable[object]]
 PERIOD_S: Final = 3600

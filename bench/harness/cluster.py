@@ -12,7 +12,7 @@ from pathlib import Path
 
 from attrs import define
 
-import secured
+from harness import secured
 from launcher import Server, until
 
 STOP_TIMEOUT_S = 12.0

@@ -4,7 +4,7 @@ Redis is one node that syncs every write to its disk. Its own `redis-benchmark` 
 caller. If callers share connections, each connection sends one request for each of its callers at once, and the next
 ones when all are answered.
 
-ZooKeeper is three servers with default settings. Each syncs to its disk. `bench/zkload.py` loads them. Its own
+ZooKeeper is three servers with default settings. Each syncs to its disk. `bench/loads/zkload.py` loads them. Its own
 CPU time is reported too, because it is a large part.
 """
 
@@ -24,10 +24,10 @@ from typing import Any, ClassVar
 
 from attrs import define, field
 
-from cluster import HOST, READY_TIMEOUT_S, STOP_TIMEOUT_S
+from harness.cluster import HOST, READY_TIMEOUT_S, STOP_TIMEOUT_S
+from harness.rows import Row
+from harness.sides import BENCH, NODES, Usage, output
 from launcher import free_port
-from rows import Row
-from sides import BENCH, NODES, Usage, output
 
 TRY_S = 0.5
 TRY_OPERATIONS = 500
@@ -202,7 +202,7 @@ class ZooKeeper:
 
     def _run(self, row: Row, seconds: float) -> dict[str, Any]:
         command = [
-            *(sys.executable, str(BENCH / "zkload.py"), "--mode", row.mode),
+            *(sys.executable, str(BENCH / "run.py"), "zkload", "--mode", row.mode),
             *("--endpoints", self.endpoints()),
             *("--conns", str(row.conns), "--clients", str(row.clients), "--seconds", str(seconds)),
             *("--keys", str(self.keys), "--value-bytes", str(self.value_bytes)),

@@ -1,6 +1,7 @@
 """Runs SeaweedFS on loopback as a server of S3's protocol, for tests and benchmarks.
 
-Tests import this module as `bench.seaweedfs`, where it could not import `launcher`. So callers pass `free_port`.
+Tests import this module as `bench.harness.seaweedfs`, where it could not import `launcher`. So callers pass
+`free_port`.
 """
 
 from __future__ import annotations

@@ -11,13 +11,13 @@ from pathlib import Path
 from attrs import Factory, define, field
 
 import coord
-import secured
-from cluster import HOST, STOP_TIMEOUT_S, leader_of, metrics
+from harness import secured
+from harness.cluster import HOST, STOP_TIMEOUT_S, leader_of, metrics
 from interpreter import describe
 from launcher import Server, free_port
 from load import cpu_s
 
-BENCH = Path(__file__).parent
+BENCH = Path(__file__).parents[1]
 BUILT = BENCH.parent / "build"
 NODES = 3
 QUOTA_BYTES = 8 << 30
@@ -92,7 +92,7 @@ class ClusterSide:
     def delay_syncs(self, delay_ms: float) -> None:
         """Make each sync take longer, from the next start on."""
         for member in self.members:
-            member.wrapper = (sys.executable, str(BENCH / "slow_disk.py"), str(delay_ms))
+            member.wrapper = (sys.executable, str(BENCH / "harness" / "slow_disk.py"), str(delay_ms))
 
     def delay_links(self, round_trip_ms: float) -> None:
         """Put a relay before the peer port of each member. Call this before the first start."""
@@ -126,7 +126,7 @@ class ClusterSide:
 
 def coord_side(directory: Path, python: str = sys.executable) -> ClusterSide:
     command = [python, "-m", "coord", "serve"]
-    load = [python, str(BENCH / "coordload.py")]
+    load = [python, str(BENCH / "run.py"), "coordload"]
     etcdload = [str(BUILT / "etcdload")]
     version = f"{coord.__version__} ({described()}), {describe(python)}"
     return ClusterSide("coord", version, load, etcdload, members_in(directory / "coord", command, "/readyz"))
@@ -136,7 +136,7 @@ def earlier_side(directory: Path, python: str, revision: str, source: Path) -> C
     """Return coord with the nodes and the client of another commit, whose source is in `source`."""
     run = ["env", f"PYTHONPATH={source}", python]
     members = members_in(directory / "earlier", [*run, "-m", "coord", "serve"], "/readyz")
-    load = [*run, str(BENCH / "coordload.py")]
+    load = [*run, str(BENCH / "run.py"), "coordload"]
     return ClusterSide("earlier", revision, load, [str(BUILT / "etcdload")], members, "coord")
 
 

@@ -1,6 +1,6 @@
 """Runs a program, and makes each of its syncs take longer. It needs Linux 5.19, and no privileges.
 
-    python bench/slow_disk.py MILLISECONDS PROGRAM [ARGUMENT…]
+    python bench/harness/slow_disk.py MILLISECONDS PROGRAM [ARGUMENT…]
 
 A seccomp filter reports each sync to a child process, which lets it go on after the delay (`seccomp_unotify(2)`).
 Syncs of several threads wait side by side. Other system calls are not stopped. The program keeps this process's id.

@@ -1,6 +1,6 @@
 """Runs the `coord` command, and notes the longest pause of its event loop in a file.
 
-    python bench/timed_node.py FILE serve …
+    python bench/harness/timed_node.py FILE serve …
 
 A pause is the CPU time of the loop's thread between two polls of its sockets. Other programs on the machine do
 not change it.

@@ -1,6 +1,6 @@
 """Loads a server through one Python client, closed loop, and prints one line of JSON.
 
-    python bench/clientload.py --client asyncio --endpoints 127.0.0.1:7379 --mode put --clients 1000
+    python bench/run.py clientload --client asyncio --endpoints 127.0.0.1:7379 --mode put --clients 1000
 
 All callers are in this process, and so share its interpreter and one client object, as in a user's program. They are
 tasks, or threads if the client has only blocking calls. `trio`, `asyncio`, `uvloop` and `threads` are coord's own
@@ -30,7 +30,7 @@ from contextlib import AbstractAsyncContextManager, AbstractContextManager, asyn
 from functools import partial
 from typing import Any
 
-from cycles import Cycles, arguments, key
+from loads.cycles import Cycles, arguments, key
 
 LOCK = "bench/lock"
 COUNTER = "bench/counter"

@@ -1,6 +1,6 @@
 """Loads a coord cluster with coord's own Trio client, closed loop, and prints one line of JSON.
 
-    python bench/coordload.py --endpoints 127.0.0.1:7379 --mode put --conns 10 --clients 1000
+    python bench/run.py coordload --endpoints 127.0.0.1:7379 --mode put --conns 10 --clients 1000
 
 `bench/etcdload` does the same for etcd, with the same options. Modes:
 
@@ -33,8 +33,8 @@ import coord
 from coord import op
 from coord.client.requests import RangeOptions
 from coord.errors import CoordError, ResourceExhausted
-from cycles import Cycles, arguments, key
-from secured import for_clients
+from harness.secured import for_clients
+from loads.cycles import Cycles, arguments, key
 
 LOCK_TTL_S = 30
 ACCOUNTS = {"bench/account/1": "bench/balance/1", "bench/account/2": "bench/balance/2"}

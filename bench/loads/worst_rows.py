@@ -14,12 +14,12 @@ from typing import Any
 
 from attrs import frozen
 
-from bare_clients import PASSWORD, BareClient, NativeClient, Refused, Values
 from coord import limits
 from coord.codec import array_head, encode
 from coord.etcd.encoding.protobuf import write
 from coord.protocol.access.passwords import hash_password
 from coord.protocol.ops import Method, Op
+from loads.bare_clients import PASSWORD, BareClient, NativeClient, Refused, Values
 
 LEASE = 7
 ALL = (b"k/", b"k0")

@@ -1,9 +1,9 @@
 """Loads a ZooKeeper ensemble with kazoo, closed loop, and prints one line of JSON.
 
-    python bench/zkload.py --endpoints 127.0.0.1:2181 --mode put --conns 10 --clients 1000
+    python bench/run.py zkload --endpoints 127.0.0.1:2181 --mode put --conns 10 --clients 1000
 
-`bench/coordload.py` does the same for coord. The options are the same, as far as ZooKeeper and kazoo support them.
-Modes:
+`bench/loads/coordload.py` does the same for coord. The options are the same, as far as ZooKeeper and kazoo support
+them. Modes:
 
 - `fill` creates a znode for each key, below the root.
 - `put` sets a znode. `get` sends a `sync` and then reads one, without waiting in between, because a server's own data
@@ -33,7 +33,7 @@ from attrs import define
 from kazoo.client import KazooClient
 from kazoo.interfaces import IAsyncResult
 
-from cycles import Cycles, arguments, key
+from loads.cycles import Cycles, arguments, key
 
 SESSION_TIMEOUT_S = 30.0
 START_TIMEOUT_S = 60.0

@@ -1,6 +1,6 @@
 """Measures what coord's HTTP/2 layer costs a gRPC call, next to the package `h2`, on recorded data of clients.
 
-    .venv/bin/python bench/http2.py [RECORDING…]
+    .venv/bin/python bench/run.py http2 [RECORDING…]
 
 There is no socket, and no message is decoded. The input is frames and headers. The output is an event for each message,
 and an answer of 30 bytes. The result is CPU time, the least of a second of rounds, with calls one at a time and
@@ -27,7 +27,7 @@ from coord.transport.http2 import PREFACE, Http2Server, Message
 ANSWER = bytes(30)
 PREFIXED = b"\0" + len(ANSWER).to_bytes(4, "big") + ANSWER
 SECONDS = 1.0
-RECORDED = Path(__file__).parent.parent / "tests/transport/http2/recorded"
+RECORDED = Path(__file__).parents[2] / "tests/transport/http2/recorded"
 
 
 def chunks(recording: bytes, calls: int) -> Iterator[bytes]:

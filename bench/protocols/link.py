@@ -1,6 +1,6 @@
 """Measures links: CPU time for each frame, and frames a second, over loopback TCP with both ends in one process.
 
-    python bench/link.py
+    python bench/run.py link
 
 `echo` sends one frame and waits until it comes back. `stream` sends batches. The last rows are only the protocol
 libraries, which were compared to choose one.

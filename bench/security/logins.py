@@ -1,7 +1,7 @@
 """Compares the waits of writes with and without a crowd that logs in at the leader.
 
-    python bench/logins.py --check                 the exit status is 1 if a p99 doubles, or the leader changes
-    python bench/logins.py --part 0.05 --pairs 1   a quick trial
+    python bench/run.py logins --check                 the exit status is 1 if a p99 doubles, or the leader changes
+    python bench/run.py logins --part 0.05 --pairs 1   a quick trial
 
 Three nodes get writes at a steady rate. Again and again, an interval with a crowd is followed by one without logins.
 Both are equally long, because a longer one meets more stalls of the machine. The result is the median of the pairs'
@@ -26,13 +26,13 @@ from statistics import median
 import trio
 from attrs import frozen
 
-import secured
-from cluster import Cluster, running
 from coord.protocol.client_protocol import requests_frame
 from coord.protocol.ops import SUBPROTOCOL, Method
 from coord.transport.websocket.frames import masked_binary_frame
-from coordload import connected
-from permissions import PASSWORD, USER, add_users, set_auth
+from harness import secured
+from harness.cluster import Cluster, running
+from loads.coordload import connected
+from security.permissions import PASSWORD, USER, add_users, set_auth
 from steady import Load
 
 RATIO_MAX = 2.0

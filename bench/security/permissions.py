@@ -1,8 +1,8 @@
 """Measures what authentication and permissions cost: the same nodes and loads, with and without `coord auth enable`.
 
-    python bench/permissions.py                                 every row; a quarter of an hour
-    python bench/permissions.py --rows put-1-1,lock             some rows
-    python bench/permissions.py --rows lock --pairs 1           a quick trial
+    python bench/run.py permissions                                 every row; a quarter of an hour
+    python bench/run.py permissions --rows put-1-1,lock             some rows
+    python bench/run.py permissions --rows lock --pairs 1           a quick trial
 
 The rows are those of `side_by_side.py`. The load logs in as the same user either way, and that user may read and write
 all keys. A ratio is that of a pair: with users, as a part of without. The median of the pairs' ratios counts.
@@ -30,10 +30,9 @@ from contextlib import contextmanager, nullcontext
 from pathlib import Path
 
 import coord
-import secured
-import sides
-from cluster import metrics
-from rows import Row, add_arguments
+from harness import secured, sides
+from harness.cluster import metrics
+from harness.rows import Row, add_arguments
 from side_by_side import FILLING, command_of, load, running
 
 COST_MAX = 0.05

@@ -1,8 +1,8 @@
 """Measures what TLS costs coord, and what it costs etcd, in one run.
 
-    python bench/tls.py                            every row, seven rounds each; a quarter of an hour
-    python bench/tls.py --rows put-1-1,lock        some rows
-    python bench/tls.py --seconds 1 --rounds 2     a quick trial
+    python bench/run.py tls                            every row, seven rounds each; a quarter of an hour
+    python bench/run.py tls --rows put-1-1,lock        some rows
+    python bench/run.py tls --seconds 1 --rounds 2     a quick trial
 
 Four clusters of three nodes run all the time: coord and etcd, each with and without TLS. With TLS, clients check the
 nodes' certificates, and members check each other's. The rows and loads are those of `side_by_side.py`. A round loads
@@ -23,9 +23,8 @@ from pathlib import Path
 
 from attrs import frozen
 
-import secured
-import sides
-from rows import Row, add_arguments
+from harness import secured, sides
+from harness.rows import Row, add_arguments
 from side_by_side import FILLING, Result, Sample, load, running, shown, spread
 
 HEAD = f"{'':17} {'coord / etcd':^39} {'':5} {'with TLS / without':^39}\n" + (

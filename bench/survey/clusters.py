@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import asyncio
 
-import secured
 from coord import Client
+from harness import secured
 from launcher import Server, until
 from survey.backups import time_restart
 from survey.nodes import TIMEOUT_S, VALUE, batches, command, connect_sync, etcdctl, fill, fill_by_gateway, key

@@ -8,8 +8,8 @@ from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager, AsyncExitStack
 from typing import Any
 
-from cluster import metrics
 from coord import Client, Session
+from harness.cluster import metrics
 from survey.nodes import TIMEOUT_S, command, connect
 from survey.row import row
 from survey.stage import Stage, in_threads

@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack, suppress
 
-from cluster import HOST
+from harness.cluster import HOST
 from launcher import Server, free_port, until
 from survey.crowds import open_sessions
 from survey.nodes import TIMEOUT_S, command, connect

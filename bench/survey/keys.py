@@ -9,8 +9,8 @@ from contextlib import AsyncExitStack
 from functools import partial
 
 import coord
-from cluster import HOST
 from coord import Client
+from harness.cluster import HOST
 from launcher import Server, until
 from survey.nodes import (
     TIMEOUT_S,

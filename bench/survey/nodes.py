@@ -12,8 +12,8 @@ from contextlib import AbstractAsyncContextManager
 from typing import Any
 
 import coord
-import secured
 from coord import BlockingClient, Client
+from harness import secured
 from launcher import Server
 
 TIMEOUT_S = 180

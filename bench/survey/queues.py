@@ -11,9 +11,9 @@ from typing import Any
 
 from attrs import evolve
 
-import sides
-from cluster import HOST
 from coord import Client, Session
+from harness import sides
+from harness.cluster import HOST
 from launcher import Server, free_port, until
 from survey.nodes import TIMEOUT_S, VALUE, batches, command, connect
 from survey.row import row

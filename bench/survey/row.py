@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING, Any
 
 from attrs import field, frozen
 
-import sides
-from context import Redis, ZooKeeper
+from harness import sides
+from harness.context import Redis, ZooKeeper
 
 if TYPE_CHECKING:
     from survey.stage import Stage

@@ -18,12 +18,12 @@ from typing import IO, Any, Self
 import trio
 from attrs import asdict, define, field
 
-from cluster import HOST, leader_of, metrics
-from context import Redis, ZooKeeper
 from coord import BlockingClient, Client
+from harness.cluster import HOST, leader_of, metrics
+from harness.context import Redis, ZooKeeper
+from harness.sides import members_in
 from launcher import SERVE, Server
 from load import cpu_s
-from sides import members_in
 from survey.nodes import TIMEOUT_S, connect, connect_sync
 from survey.row import COORD, EARLIER, Sample, missing
 

@@ -2,7 +2,7 @@
 
 `make model` visits every state of the model, breadth first. It uses the product's `VoteGuard`, `check_hello` and
 `recheck_hello`. Elections, appends and `Rejoin` are reimplemented as single steps. The scenarios in
-`simulators/nodes/rollback_scenarios.py` test those parts in whole nodes.
+`simulators/nodes/scenarios/rollbacks.py` test those parts in whole nodes.
 
 The model has three members. Its steps come in any order, which covers all start orders and delays. It checks:
 

@@ -34,14 +34,14 @@ from simulators.explain.record import Action, Line, Run
 from simulators.explain.scenes import SCENES, SMALL_QUOTA, Scene, dropped_history, lost_access
 from simulators.model.replay import replay
 from simulators.nodes import sim
-from simulators.nodes.clients import EVERYTHING, Caller, World
 from simulators.nodes.convergence import converge, differences
 from simulators.nodes.lasting_faults import LASTING_FAULTS, Degradation, LastingFault
 from simulators.nodes.plan import Plan
-from simulators.nodes.probes import is_ready
 from simulators.nodes.restores import Disaster, back_up
-from simulators.nodes.versions import invented_version
+from simulators.nodes.upgrades.versions import invented_version
 from simulators.nodes.workload import Workload
+from simulators.nodes.workloads.clients import EVERYTHING, Caller, World
+from simulators.nodes.workloads.probes import is_ready
 
 
 def play(seed: int, fault: str = "") -> Run:

@@ -361,7 +361,7 @@ OWNERS: Final = ("pause program", "cut off", "kill program", "drop all answers",
 
 def hunt(seed: int, setting: str) -> SeedResult:
     """Run one seed of a simulator of programs, or a scenario."""
-    from simulators.nodes import scenarios
+    from simulators.nodes.scenarios import safety as scenarios
     from simulators.programs import (
         exactly_once_scenarios,
         exactly_once_sim,

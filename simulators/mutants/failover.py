@@ -60,8 +60,8 @@ MUTANTS: Final = (
 def hunt(seed: int, setting: str = "") -> SeedResult:
     """Run one seed of a scenario."""
     from coord.testing.cluster import innermost
-    from simulators.nodes.failover_scenarios import FAILOVER_SCENARIOS
-    from simulators.nodes.scenarios import play
+    from simulators.nodes.scenarios.failover import FAILOVER_SCENARIOS
+    from simulators.nodes.scenarios.safety import play
 
     try:
         play(FAILOVER_SCENARIOS[setting], seed)

@@ -295,7 +295,7 @@ def hunt(seed: int, setting: str) -> SeedResult:
     from simulators.nodes.plan import Plan
     from simulators.nodes.restores import RestoreMethod
     from simulators.nodes.sim import run
-    from simulators.nodes.versions import NEXT
+    from simulators.nodes.upgrades.versions import NEXT
 
     plan = Plan.plain(seed)
     plan.features = tuple(word for word in setting.split() if word != "next")

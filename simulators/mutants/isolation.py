@@ -167,7 +167,7 @@ MUTANTS: Final = (
 def hunt(seed: int, setting: str = "") -> SeedResult:
     """Run one seed of a scenario."""
     from coord.testing.cluster import innermost
-    from simulators.nodes.scenarios import play
+    from simulators.nodes.scenarios.safety import play
     from simulators.programs.isolation_scenarios import ISOLATION_SCENARIOS
 
     try:

@@ -54,7 +54,7 @@ def hunt(seed: int, setting: str = "") -> SeedResult:
     """Run one seed of a scenario, or without a setting of the simulator with lost disks."""
     from coord.testing.cluster import innermost
     from simulators.nodes.lost_disks import LOSS_SCENARIOS
-    from simulators.nodes.scenarios import play
+    from simulators.nodes.scenarios.safety import play
     from simulators.nodes.sim import VACUOUS, run_losses
 
     try:

@@ -437,7 +437,7 @@ PLANS: Final[dict[str, dict[str, Any]]] = {
 
 def hunt(seed: int, setting: str = "") -> SeedResult:
     """Run one seed of the simulator of whole nodes, or a scenario."""
-    from simulators.nodes import scenarios
+    from simulators.nodes.scenarios import safety as scenarios
     from simulators.nodes.sim import VACUOUS, run
 
     try:

@@ -68,8 +68,8 @@ MUTANTS: Final = (
 def hunt(seed: int, setting: str = "") -> SeedResult:
     """Run one seed of a scenario."""
     from coord.testing.cluster import innermost
-    from simulators.nodes.read_scenarios import READ_SCENARIOS
-    from simulators.nodes.scenarios import play
+    from simulators.nodes.scenarios.reads import READ_SCENARIOS
+    from simulators.nodes.scenarios.safety import play
 
     try:
         play(READ_SCENARIOS[setting], seed)

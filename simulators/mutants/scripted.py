@@ -43,7 +43,7 @@ MUTANTS: Final = (
     _mutant(
         "let a waiter outlive its permission",
         "S30",
-        "tests/simulation/test_lock_waits.py::test_a_waiter_needs_to_read_its_rivals_for_as_long_as_it_waits",
+        "tests/simulation/recipes/test_lock_waits.py::test_a_waiter_needs_to_read_its_rivals_for_as_long_as_it_waits",
         ("coord.node.locks.waits", "if applied.auth_changed:", "if False:"),
     ),
     _mutant(
@@ -61,7 +61,7 @@ MUTANTS: Final = (
     _mutant(
         "keep a view that is newer than its cluster",
         "S57",
-        "tests/simulation/test_cluster_rollback.py::test_a_scenario",
+        "tests/simulation/disks/test_cluster_rollback.py::test_a_scenario",
         ("coord.client.recipes.views.cache.state", " or rollbacks != self._rollbacks", ""),
     ),
     _mutant(

@@ -57,9 +57,9 @@ MUTANTS: Final = (
 def hunt(seed: int, setting: str) -> SeedResult:
     """Run one seed of the scenario or the lasting fault that `setting` names."""
     from coord.testing.cluster import innermost
-    from simulators.nodes.scenarios import play
-    from simulators.nodes.slow_disk_scenarios import SLOW_DISK_SCENARIOS
-    from simulators.nodes.stall_scenarios import STALL_SCENARIOS
+    from simulators.nodes.scenarios.safety import play
+    from simulators.nodes.scenarios.slow_disks import SLOW_DISK_SCENARIOS
+    from simulators.nodes.scenarios.stalls import STALL_SCENARIOS
 
     scenarios = SLOW_DISK_SCENARIOS | STALL_SCENARIOS
     if setting not in scenarios:

@@ -15,7 +15,7 @@ from coord.protocol.ops import Op
 from coord.testing.cluster import Cluster, State
 from coord.testing.deterministic import fork
 from simulators.model.replay import Replay
-from simulators.nodes.clients import Caller, World
+from simulators.nodes.workloads.clients import Caller, World
 
 RECOVERY_TIMEOUT_S = 30.0
 """In virtual time, for elections, catching up and snapshots."""

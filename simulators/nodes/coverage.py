@@ -12,16 +12,16 @@ from coord.protocol.ops import Op
 from coord.testing.checks.history import History, Kind, WatchEnd
 from coord.testing.cluster import Cluster
 from simulators.model.replay import Replay
-from simulators.nodes.authors import CHECKED
-from simulators.nodes.copies import RECREATED, REFUSED
-from simulators.nodes.counters import ADDED, OUT_OF_RANGE, TOO_EARLY
-from simulators.nodes.imports import ImportOutcome
-from simulators.nodes.old_release import COMMITS, COMPARED, old_source
 from simulators.nodes.plan import EVERYTHING
-from simulators.nodes.quotas import RECOUNTS
-from simulators.nodes.releases import release_faults
 from simulators.nodes.restores import RestoreMethod
+from simulators.nodes.upgrades.old_release import COMMITS, COMPARED, old_source
+from simulators.nodes.upgrades.releases import release_faults
 from simulators.nodes.verify import Lifetime
+from simulators.nodes.workloads.authors import CHECKED
+from simulators.nodes.workloads.copies import RECREATED, REFUSED
+from simulators.nodes.workloads.counters import ADDED, OUT_OF_RANGE, TOO_EARLY
+from simulators.nodes.workloads.imports import ImportOutcome
+from simulators.nodes.workloads.quotas import RECOUNTS
 
 EVENTS: Final = {
     "raft.election.won": "elections",

@@ -17,7 +17,7 @@ from coord.testing.cluster import Cluster
 from simulators.checks.progress import DEAD_TTL, LEADER, NEAR, TTL, ProgressChecker
 from simulators.nodes.convergence import upgrade_outdated
 from simulators.nodes.operator import Operator
-from simulators.nodes.probes import LOCK_NAMES, Probes, is_ready
+from simulators.nodes.workloads.probes import LOCK_NAMES, Probes, is_ready
 
 DURATION: Final = 30
 """In election timeouts, like all times here."""

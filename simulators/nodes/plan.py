@@ -13,7 +13,7 @@ from simulators.nodes.lasting_faults import ALL_STARVE, LASTING_FAULTS, LONG_ROU
 from simulators.nodes.lost_disks import LOSSES
 from simulators.nodes.operator_faults import CHANGES
 from simulators.nodes.restores import RestoreMethod
-from simulators.nodes.versions import NEXT
+from simulators.nodes.upgrades.versions import NEXT
 
 EVERYTHING: Final[dict[str, Fault]] = {**FAULTS, **CHANGES, **PARTIAL_FAULTS, **LOSSES}
 ALONE: Final = ("kill", "crash", "blackout", "pause", "slow disk", "fail disk", "stop", "grow", "silence", "starve")
@@ -60,7 +60,7 @@ class Plan:
     """If it is not 0, a slice of work takes so long, and thresholds are small."""
     lock_names: tuple[bytes, ...] = (b"n/1", b"n/2")
     has_keys: bool = False
-    """The cluster is as `coord init` makes it: see `keys.py`."""
+    """The cluster is as `coord init` makes it: see `hosts/keys.py`."""
 
     @property
     def election_s(self) -> float:

@@ -34,10 +34,10 @@ from coord.testing.deterministic import process
 from coord.testing.sim.connection import ConnectionLost
 from coord.testing.sim.node import SimHost, peer_url
 from simulators.model.replay import Replay, ReplayModel, replay
-from simulators.nodes.clients import Caller
 from simulators.nodes.convergence import RECOVERY_TIMEOUT_S
 from simulators.nodes.data_dirs import copy_files, export_data_dir, import_data_dir, temp_directory
 from simulators.nodes.operator import Operator
+from simulators.nodes.workloads.clients import Caller
 
 ARCHIVE: Final = Path("/archive")
 """Where a member keeps its archive."""

@@ -32,27 +32,27 @@ from coord.testing.deterministic import Trace, fork, run_traced
 from simulators.checks.linearizability import calls_by_key
 from simulators.checks.progress import ProgressChecker
 from simulators.model.replay import replay
-from simulators.nodes.clients import World
 from simulators.nodes.convergence import check_end, converge, until_converged
-from simulators.nodes.copies import CONTENDED_KEYS, full_lease_rows
 from simulators.nodes.coverage import ALL_FEATURES, count_events, must_happen
 from simulators.nodes.faults import Nemesis
-from simulators.nodes.imports import check_imports
-from simulators.nodes.keys import KEY_EVENTS, Hosts, require_keys
+from simulators.nodes.hosts.keys import KEY_EVENTS, Hosts, require_keys
 from simulators.nodes.lasting_faults import LASTING_FAULTS, Degradation
 from simulators.nodes.lost_disks import LOSSES
-from simulators.nodes.old_release import COMPARED, OldRelease
-from simulators.nodes.past import check_past_reads, check_times
 from simulators.nodes.plan import EVERYTHING, FEATURES, Plan
-from simulators.nodes.quotas import small_quotas
-from simulators.nodes.releases import release_faults
 from simulators.nodes.restores import ARCHIVE, Disaster
 from simulators.nodes.slices import small_slices, small_thresholds, timed_slices
 from simulators.nodes.starts import run_starts
 from simulators.nodes.successors import run_successors
+from simulators.nodes.upgrades.old_release import COMPARED, OldRelease
+from simulators.nodes.upgrades.releases import release_faults
+from simulators.nodes.upgrades.versions import NEWER, NEXT, invented_version
 from simulators.nodes.verify import Lifetime, check_lifetime, check_monotonic, split
-from simulators.nodes.versions import NEWER, NEXT, invented_version
 from simulators.nodes.workload import Workload
+from simulators.nodes.workloads.clients import World
+from simulators.nodes.workloads.copies import CONTENDED_KEYS, full_lease_rows
+from simulators.nodes.workloads.imports import check_imports
+from simulators.nodes.workloads.past import check_past_reads, check_times
+from simulators.nodes.workloads.quotas import small_quotas
 from simulators.seeds import Report as AnyReport
 from simulators.seeds import Show, play
 

@@ -34,7 +34,7 @@ from coord.testing.programs import Programs
 from coord.testing.sim.network import SimNetwork
 from coord.testing.sim.node import SimClient, SimHost, SimSettings
 from simulators.nodes.data_dirs import export_data_dir, import_data_dir, temp_directory
-from simulators.nodes.rotations import key_of
+from simulators.nodes.hosts.rotations import key_of
 
 SETTLE_S: Final = 4.0
 """Clusters that reach each other have chosen within this time, and the chosen one has a leader."""

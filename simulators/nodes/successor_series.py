@@ -17,7 +17,7 @@ from coord.protocol.locks import LockState, contender_key
 from coord.protocol.ops import Method, Op
 from coord.store.offline.policy import BY_HAND, RECOVER_HOST
 from coord.testing.sim.node import SimClient, peer_url
-from simulators.nodes.rotations import key_of
+from simulators.nodes.hosts.rotations import key_of
 from simulators.nodes.site import BREAK_S, SETTLE_S, Site
 
 _REPLACEMENTS: Final = 2

@@ -18,8 +18,8 @@ from simulators.checks.locks import check_exclusion, check_fences, check_locks
 from simulators.checks.watches import check_watches
 from simulators.model.replay import Replay
 from simulators.model.store import State
-from simulators.nodes.clients import World
-from simulators.nodes.copies import CONTENDED_KEYS
+from simulators.nodes.workloads.clients import World
+from simulators.nodes.workloads.copies import CONTENDED_KEYS
 
 
 @frozen

@@ -1,4 +1,4 @@
-"""Starts the clients that a plan asks for.
+"""Starts the clients that a plan asks for. Their files are in `workloads/`.
 
 Every run has clients that write, read, watch and hold leases (`clients.py`). Each feature adds its own:
 
@@ -16,7 +16,8 @@ Every run has clients that write, read, watch and hold leases (`clients.py`). Ea
 - `restore` (`restores.py`): Members keep archives, and a client fetches backups. Then all members die. The operator
   restores a backup, alone or with the archives to their end, a revision or a time, or runs `recover`. The clients run
   on.
-- `releases` (`releases.py`): Members start and join with older releases, while the cluster version rises and falls.
+- `releases` (`upgrades/releases.py`): Members start and join with older releases, while the cluster version rises and
+falls.
 - `quotas` (`quotas.py`): Root sets and removes small, nested quotas on the keys of all clients. A count takes many
   steps, and allowances run out.
 - `limits` (`limits.py`): Root changes the limits of users. Deletes overtake delayed puts, and one user tries to end the
@@ -42,21 +43,21 @@ from coord.testing.deterministic import fork
 from coord.testing.sim.network import HTTP2
 from coord.testing.sim.node import client_url
 from coord.transport.link import CLIENT_PING_TIMEOUTS
-from simulators.nodes import clients
-from simulators.nodes.auth import GUESSED, LIMITED, TRUSTED, guess_passwords, manage_users
-from simulators.nodes.clients import Caller, World
-from simulators.nodes.contenders import contend_by_etcd, contend_by_recipe
-from simulators.nodes.copies import campaign_with_one_lease, hold_any_kind, write_keys_of_locks
-from simulators.nodes.counters import add_to_counters
-from simulators.nodes.etcd_connection import EtcdConnection
-from simulators.nodes.grpc import Channel
-from simulators.nodes.holders import list_and_break
-from simulators.nodes.imports import ImportAttempt, import_often
-from simulators.nodes.limits import change_limits, take_sessions, write_in_bursts
-from simulators.nodes.past import PastRead, revert_often
 from simulators.nodes.plan import Plan
-from simulators.nodes.quotas import change_quotas, put_in_runs, recount
 from simulators.nodes.restores import Backup, back_up
+from simulators.nodes.workloads import clients
+from simulators.nodes.workloads.auth import GUESSED, LIMITED, TRUSTED, guess_passwords, manage_users
+from simulators.nodes.workloads.clients import Caller, World
+from simulators.nodes.workloads.contenders import contend_by_etcd, contend_by_recipe
+from simulators.nodes.workloads.copies import campaign_with_one_lease, hold_any_kind, write_keys_of_locks
+from simulators.nodes.workloads.counters import add_to_counters
+from simulators.nodes.workloads.etcd_connection import EtcdConnection
+from simulators.nodes.workloads.grpc import Channel
+from simulators.nodes.workloads.holders import list_and_break
+from simulators.nodes.workloads.imports import ImportAttempt, import_often
+from simulators.nodes.workloads.limits import change_limits, take_sessions, write_in_bursts
+from simulators.nodes.workloads.past import PastRead, revert_often
+from simulators.nodes.workloads.quotas import change_quotas, put_in_runs, recount
 
 
 @define(eq=False)

@@ -11,7 +11,7 @@ from coord.client.client import Client
 from coord.errors import ApiError, ConnectionFailed, OutcomeUnknown
 from coord.testing.cluster import Cluster
 from simulators.model.replay import replay
-from simulators.nodes.scenarios import Scenario, others
+from simulators.nodes.scenarios.safety import Scenario, others
 
 ME: Final = "me"
 

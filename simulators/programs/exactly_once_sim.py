@@ -39,10 +39,10 @@ from coord.testing.checks.history import History
 from coord.testing.cluster import Cluster, open_cluster
 from coord.testing.deterministic import Trace, fork, run_traced
 from simulators.model.replay import Replay, replay
-from simulators.nodes.clients import World
 from simulators.nodes.convergence import check_end, converge, until_converged
 from simulators.nodes.faults import FAULTS, Fault, Nemesis
 from simulators.nodes.operator_faults import CHANGES
+from simulators.nodes.workloads.clients import World
 from simulators.programs.link_faults import LINK_FAULTS
 from simulators.seeds import play
 

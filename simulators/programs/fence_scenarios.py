@@ -15,7 +15,7 @@ from coord.client.default_fence import Fencing
 from coord.client.fence import guard_of
 from coord.errors import CoordError, LockLost, QuotaExceeded
 from coord.testing.cluster import Cluster
-from simulators.nodes.scenarios import Scenario
+from simulators.nodes.scenarios.safety import Scenario
 
 LOCK: Final = "lock"
 HOLDER: Final = "holder"

@@ -25,8 +25,8 @@ from coord.testing.deterministic import fork
 from coord.testing.programs import OUTSIDE
 from coord.testing.sim.node import client_url
 from coord.transport.link import CLIENT_PING_TIMEOUTS, CLOSE_TRY_LATER
-from simulators.nodes.scenarios import Scenario, others
-from simulators.nodes.slow_disk_scenarios import writing
+from simulators.nodes.scenarios.safety import Scenario, others
+from simulators.nodes.scenarios.slow_disks import writing
 from simulators.programs.balancer import Balancer, Policy
 
 _TTL_S: Final = 10

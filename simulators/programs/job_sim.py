@@ -31,9 +31,9 @@ from coord.errors import CoordError
 from coord.testing.checks.history import History
 from coord.testing.cluster import Cluster, open_cluster
 from coord.testing.deterministic import Trace, fork, run_traced
-from simulators.nodes.clients import World
 from simulators.nodes.convergence import converge
 from simulators.nodes.faults import Nemesis
+from simulators.nodes.workloads.clients import World
 from simulators.programs.job_operator import FEATURES, FORCED, FULL_STORE, Operator
 from simulators.programs.job_programs import NAMES, NEW_NAME, TICK, JobObserver, JobProgram, unix_time
 from simulators.programs.recipe_programs import QUEUE

@@ -14,7 +14,7 @@ from coord.client.client import Client
 from coord.client.recipes.session.aio import Session
 from coord.errors import CoordError, LockLost, LockTimeout, LockUnreachable
 from coord.testing.cluster import Cluster
-from simulators.nodes.scenarios import Scenario, others
+from simulators.nodes.scenarios.safety import Scenario, others
 
 LOCK: Final = "lock"
 WAITER: Final = "waiter"

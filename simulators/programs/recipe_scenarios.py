@@ -15,7 +15,7 @@ from coord.client.recipes.locks.lock.aio import Lock
 from coord.client.recipes.session.aio import Session
 from coord.errors import CoordError, LockLost, LockTimeout, LockUnreachable
 from coord.testing.cluster import Cluster
-from simulators.nodes.scenarios import Scenario
+from simulators.nodes.scenarios.safety import Scenario
 from simulators.programs.beliefs import Belief, Margin, Observer
 
 TTL_S: Final = 5

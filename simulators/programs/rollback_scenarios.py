@@ -15,7 +15,7 @@ from coord.errors import Compacted, CoordError, LockLost
 from coord.testing.checks.ledger import Ledger
 from coord.testing.cluster import Cluster
 from coord.testing.sim.node import SimHost
-from simulators.nodes.scenarios import Scenario
+from simulators.nodes.scenarios.safety import Scenario
 
 REPORTED: Final = "client.revision.reported"
 _NOTICED_S: Final = 15.0

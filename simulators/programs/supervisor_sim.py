@@ -35,9 +35,9 @@ from coord.errors import CoordError
 from coord.testing.checks.history import History
 from coord.testing.cluster import Cluster, open_cluster
 from coord.testing.deterministic import Trace, fork, run_traced
-from simulators.nodes.clients import Caller, World
 from simulators.nodes.faults import Nemesis
 from simulators.nodes.restores import Backup, Disaster, RestoreMethod, back_up
+from simulators.nodes.workloads.clients import Caller, World
 from simulators.programs.recipe_programs import EFFECT, TTL_S
 from simulators.programs.recipe_sim import ALL_FAULTS, COVERAGE_SEEDS, DURATION_S_MAX, QUIET_S, Plan, Report
 from simulators.seeds import play

@@ -19,7 +19,7 @@ from coord.testing.cluster import Cluster
 from coord.types import Event, KeyValue
 from simulators.checks.watches import check_watches
 from simulators.model.replay import replay
-from simulators.nodes.scenarios import Scenario
+from simulators.nodes.scenarios.safety import Scenario
 
 SELDOM: Final = "cfg/"
 OFTEN: Final = "work/"

@@ -25,7 +25,7 @@ def endpoint() -> Iterator[str]:
     """The endpoint of a running node."""
     with pytest.MonkeyPatch.context() as patch:
         patch.syspath_prepend(str(BENCH))
-        from cluster import running
+        from harness.cluster import running
 
         with running(1) as cluster:
             yield cluster.endpoints

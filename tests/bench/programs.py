@@ -11,8 +11,9 @@ TIMEOUT_S = 500
 
 
 def run(program: str, *arguments: str | Path, statuses: tuple[int, ...] = (0,)) -> subprocess.CompletedProcess[str]:
-    """Run a program to its end, and check that its exit status is one of these."""
-    command = [sys.executable, str(BENCH / program), *map(str, arguments)]
+    """Run a file, or a name that `run.py` knows, to its end, and check that its exit status is one of these."""
+    start = [BENCH / program] if program.endswith(".py") else [BENCH / "run.py", program]
+    command = [sys.executable, *map(str, (*start, *arguments))]
     done = subprocess.run(command, capture_output=True, text=True, check=False, timeout=TIMEOUT_S)
     assert done.returncode in statuses, done.stderr
     return done

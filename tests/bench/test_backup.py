@@ -13,7 +13,7 @@ from tests.bench.programs import run
 @pytest.mark.slow
 def test_a_short_run_compares_writes_with_and_without_a_backup() -> None:
     sizes = ["--size-gb=0.002", "--pairs=1", "--seconds=1", "--rate=40", "--clients=4", "--keys=100"]
-    done = run("backup.py", *sizes)
+    done = run("backup", *sizes)
     assert done.stderr == ""
     (ratio,) = re.findall(r"^ratio of the p99 +([\d.]+);", done.stdout, re.MULTILINE)
     verdict = "PASS" if float(ratio) < 1.25 else "FAIL"

@@ -27,7 +27,7 @@ def test_every_client_runs_every_load(endpoint: str, client: str) -> None:
     """coord also speaks etcd's protocol, so the clients of etcd need no etcd here."""
     for mode, callers in (("put", 5), ("get", 5), ("lock", 1)):
         sizes = [f"--clients={callers}", "--seconds=0.1", "--keys=50", "--value-bytes=7"]
-        output = run("clientload.py", f"--client={client}", f"--endpoints={endpoint}", f"--mode={mode}", *sizes).stdout
+        output = run("clientload", f"--client={client}", f"--endpoints={endpoint}", f"--mode={mode}", *sizes).stdout
         report = json.loads(output)
         assert report["operations"] >= callers
         assert report["cpu_s"] > 0
@@ -72,7 +72,7 @@ def test_redis_is_asked_for_the_keys_that_it_was_filled_with(
     monkeypatch.setitem(sys.modules, "redis.asyncio", library)
     wanted = {"endpoints": "a:1", "conns": 7, "clients": 2, "keys": 1, "value_bytes": 3, "seconds": 0.01}
     for mode in ("put", "get", "lock"):
-        module("clientload").CLIENTS["redis"](argparse.Namespace(mode=mode, together=False, **wanted))
+        module("loads.clientload").CLIENTS["redis"](argparse.Namespace(mode=mode, together=False, **wanted))
     assert set(asked) == {("set", b"key:000000000000", bytes(3)), ("get", b"key:000000000000"), ("lock", "bench/lock")}
     assert [(pool["host"], pool["port"], pool["max_connections"]) for pool in pools] == [("a", 1, 7)] * 3
 

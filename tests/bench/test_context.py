@@ -72,8 +72,8 @@ def zkload(monkeypatch: pytest.MonkeyPatch, module: Callable[[str], ModuleType])
     stubs = {"kazoo.client": {"KazooClient": Client}, "kazoo.interfaces": {"IAsyncResult": Answer}}
     for name, items in {"kazoo": {}, **stubs}.items():
         monkeypatch.setitem(sys.modules, name, SimpleNamespace(**items))
-    yield module("zkload")
-    del sys.modules["zkload"]
+    yield module("loads.zkload")
+    del sys.modules["loads.zkload"]
 
 
 def options(mode: str, **others: object) -> argparse.Namespace:
@@ -123,7 +123,7 @@ def test_contenders_take_a_lock_each_time(zkload: ModuleType) -> None:
 def test_the_threaded_load_sends_the_same_requests(zkload: ModuleType, module: Callable[[str], ModuleType]) -> None:
     for mode, asked in (("put", {"set"}), ("get", {"sync_async", "get"}), ("lock", {"lock"})):
         Client.made.clear()
-        report = module("clientload").CLIENTS["kazoo"](options(mode))
+        report = module("loads.clientload").CLIENTS["kazoo"](options(mode))
         (client,) = Client.made
         assert client.asked[1][0] == "Counter"
         calls = client.asked[2:-2]
@@ -139,13 +139,13 @@ def test_a_missing_system_is_reported_with_how_to_install_it(
 ) -> None:
     monkeypatch.setenv("PATH", "")
     monkeypatch.setitem(sys.modules, "kazoo", None)
-    assert getattr(module("context"), name).missing().startswith(lacks)
+    assert getattr(module("harness.context"), name).missing().startswith(lacks)
 
 
 def test_other_systems_are_reported_beside_the_comparison_in_text_and_json(
     module: Callable[[str], ModuleType], capsys: pytest.CaptureFixture[str]
 ) -> None:
-    context = module("context")
+    context = module("harness.context")
     side_by_side = module("side_by_side")
     row = next(row for row in side_by_side.ROWS if row.name == "lock")
     sample = side_by_side.Sample(100.0, 1000, 1.0, 2.0, 0, 0.5, 0.1, 100.0)

@@ -93,4 +93,4 @@ def test_a_failed_curve_does_not_stop_the_others(
 def test_axis_ticks_span_all_values(
     module: Callable[[str], ModuleType], values: list[float], labels: list[float]
 ) -> None:
-    assert module("plots").ticks(values) == pytest.approx(labels)
+    assert module("harness.plots").ticks(values) == pytest.approx(labels)

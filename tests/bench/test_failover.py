@@ -40,13 +40,13 @@ def test_nodes_fail_and_restart_and_no_write_is_missing(tmp_path: Path) -> None:
 @pytest.mark.nightly
 @pytest.mark.slow
 def test_a_writer_a_watcher_and_a_waiter_all_leave_a_hung_leader() -> None:
-    assert "medians: writes go on" in run("hung_leader.py", "--hangs=1", "--", "--suspicion-timeout=400ms").stdout
+    assert "medians: writes go on" in run("hung_leader", "--hangs=1", "--", "--suspicion-timeout=400ms").stdout
 
 
 @pytest.mark.nightly
 @pytest.mark.slow
 def test_a_leader_is_elected_when_the_quorum_returns_beside_lock_holders() -> None:
-    assert "this client: a leader after" in run("quorum_return.py", "--rounds=1", "--holders=3").stdout
+    assert "this client: a leader after" in run("quorum_return", "--rounds=1", "--holders=3").stdout
 
 
 def loss(module: ModuleType, gap_ms: float, **figures: int) -> Any:

@@ -15,7 +15,7 @@ from tests.bench.programs import run
 @pytest.mark.nightly
 @pytest.mark.slow
 def test_a_short_run_has_every_load_and_every_process() -> None:
-    done = run("leaks.py", "--minutes=0.5", "--period=0.2", "--small-tables")
+    done = run("leaks", "--minutes=0.5", "--period=0.2", "--small-tables")
     assert done.stderr == ""
     assert "| until minute | n1 | n2 | n3 | lasting client |" in done.stdout
     assert re.search(r"^\| 0\.5( \| [1-9][\d.]+ / [1-9]\d* / [1-9]\d*){4} \|$", done.stdout, re.MULTILINE)
@@ -25,7 +25,7 @@ def test_a_short_run_has_every_load_and_every_process() -> None:
 
 
 def test_only_what_still_grows_in_the_second_half_counts(module: Callable[[str], ModuleType]) -> None:
-    leaks = module("leaks")
+    leaks = module("failures.leaks")
     uses = [
         leaks.Use(memory_mib=min(number, 20), files=number, threads=9 if number == 39 else 3) for number in range(40)
     ]
@@ -33,5 +33,5 @@ def test_only_what_still_grows_in_the_second_half_counts(module: Callable[[str],
 
 
 def test_the_small_limits_exist_and_are_lower(module: Callable[[str], ModuleType]) -> None:
-    for name, small in module("leaks").SMALL_LIMITS.items():
+    for name, small in module("failures.leaks").SMALL_LIMITS.items():
         assert small < getattr(limits, name), name

@@ -43,7 +43,7 @@ READY_AFTER = 100
 @pytest.mark.parametrize("mode", MODES)
 def test_every_load_runs_and_ends(endpoint: str, mode: str) -> None:
     sizes = ["--conns=2", "--clients=10", "--seconds=0.2", "--keys=200", "--total=100"]
-    output = run("coordload.py", f"--endpoints={endpoint}", f"--mode={mode}", *sizes).stdout
+    output = run("coordload", f"--endpoints={endpoint}", f"--mode={mode}", *sizes).stdout
     report = json.loads(output.splitlines()[-1])
     assert report["errors"] == 0
     assert report["operations"] > 0
@@ -69,7 +69,7 @@ def test_many_waiters_are_no_thundering_herd() -> None:
 @pytest.mark.slow
 def test_many_watchers_receive_every_event() -> None:
     sizes = ["--counts=30,60", "--conns=4", "--events=100", "--json"]
-    figures = {figure["what"]: figure["value"] for figure in json.loads(run("watchers.py", *sizes).stdout)}
+    figures = {figure["what"]: figure["value"] for figure in json.loads(run("watchers", *sizes).stdout)}
     for count in (30, 60):
         name = f"{count} watchers: "
         assert figures[name + "events a second"] == pytest.approx(count * figures[name + "puts a second"])
@@ -205,7 +205,7 @@ def test_the_idle_clients_are_as_many_as_each_side_can_hold(
 
 
 def test_with_a_delay_members_know_only_the_relays(module: Callable[[str], ModuleType], tmp_path: Path) -> None:
-    side = module("sides").coord_side(tmp_path)
+    side = module("harness.sides").coord_side(tmp_path)
     side.delay_links(4)
     [initial] = {flag for member in side.members for flag in member.flags if flag.startswith("--initial-cluster")}
     for member, relay in zip(side.members, side._relay_commands, strict=True):

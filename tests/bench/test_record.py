@@ -6,11 +6,11 @@ import pytest
 
 
 @pytest.mark.parametrize(
-    ("changed", "is_dirty"), [("bench/results.json", False), ("bench/rows.py", True), ("src/node.py", True)]
+    ("changed", "is_dirty"), [("bench/results.json", False), ("bench/harness/rows.py", True), ("src/node.py", True)]
 )
 def test_only_the_results_may_change_without_marking_the_commit(module, monkeypatch, tmp_path, changed, is_dirty):
-    sides = module("sides")
-    for name in ("bench/results.json", "bench/rows.py", "src/node.py"):
+    sides = module("harness.sides")
+    for name in ("bench/results.json", "bench/harness/rows.py", "src/node.py"):
         (tmp_path / name).parent.mkdir(exist_ok=True)
         (tmp_path / name).write_text("old")
     git = "git", "-C", str(tmp_path), "-c", "user.name=test", "-c", "user.email=test@example.org"

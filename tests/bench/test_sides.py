@@ -14,7 +14,7 @@ def side_with_stuck_member(sides, name, directory):
 
 
 def test_etcd_gets_a_new_cluster(module, tmp_path, capsys):
-    side = side_with_stuck_member(module("sides"), "etcd", tmp_path)
+    side = side_with_stuck_member(module("harness.sides"), "etcd", tmp_path)
     side.restart(side.members[0])
     assert [call[0] for call in side.members[1].method_calls] == ["stop", "spawn", "wait_ready"]
     assert not list(tmp_path.iterdir())
@@ -22,7 +22,7 @@ def test_etcd_gets_a_new_cluster(module, tmp_path, capsys):
 
 
 def test_coord_gets_no_second_chance(module, tmp_path):
-    side = side_with_stuck_member(module("sides"), "coord", tmp_path)
+    side = side_with_stuck_member(module("harness.sides"), "coord", tmp_path)
     with pytest.raises(AssertionError, match="not ready"):
         side.restart(side.members[0])
     assert len(list(tmp_path.iterdir())) == 3

@@ -29,13 +29,13 @@ print(json.dumps({name: timeit.timeit(call, number=1) for name, call in calls.it
 
 @pytest.mark.slow
 def test_each_kind_of_sync_is_delayed(tmp_path: Path) -> None:
-    took_s = json.loads(run("slow_disk.py", "100", sys.executable, "-c", SYNCS, str(tmp_path / "file")).stdout)
+    took_s = json.loads(run("harness/slow_disk.py", "100", sys.executable, "-c", SYNCS, str(tmp_path / "file")).stdout)
     assert [name for name, seconds in took_s.items() if seconds >= 0.1] == ["log", "fsync", "fdatasync", "msync"]
 
 
 def test_a_plain_write_is_not_delayed(tmp_path: Path) -> None:
     write = "import os, sys; os.pwritev(os.open(sys.argv[1], os.O_WRONLY | os.O_CREAT), [b'x'], 0)"
-    run("slow_disk.py", "3600000", sys.executable, "-c", write, str(tmp_path / "file"))
+    run("harness/slow_disk.py", "3600000", sys.executable, "-c", write, str(tmp_path / "file"))
     assert (tmp_path / "file").read_bytes() == b"x"
 
 
@@ -43,7 +43,7 @@ def test_the_sync_time_is_the_mean_since_the_load_began(
     module: Callable[[str], ModuleType], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Process 2 was killed meanwhile, and process 3 has replaced it."""
-    sides = module("sides")
+    sides = module("harness.sides")
     monkeypatch.setattr(sides.ClusterSide, "syncs", lambda _: {1: (13, 1.003), 3: (1, 0.005)})
     side = sides.ClusterSide("coord", "", [], [], [])
     assert side.sync_ms_since({1: (10, 1.0), 2: (500, 9.0)}) == pytest.approx(2.0)

@@ -27,7 +27,7 @@ def test_a_row_is_answered_on_every_api() -> None:
 def test_a_pause_is_the_work_between_two_polls_of_the_sockets(
     module: Callable[[str], ModuleType], tmp_path: Path
 ) -> None:
-    timed = module("timed_node")
+    timed = module("harness.timed_node")
     path = tmp_path / "pauses"
     path.write_bytes(bytes(16))
 

@@ -14,9 +14,9 @@ from pathlib import Path
 from bench.launcher import free_port, until
 from coord.client.connection.endpoints import parse_endpoints
 from coord.copying.mirror.json_client import Cluster
-from tests.integration import test_import_running_etcd
 from tests.integration.certificates import Files
-from tests.integration.mirrors import TIMEOUT_S, Side, emptied, interval, mirror, run, text, wait_equal
+from tests.integration.copying import test_import_running_etcd
+from tests.integration.copying.mirrors import TIMEOUT_S, Side, emptied, interval, mirror, run, text, wait_equal
 from tests.integration.processes import ProcessCluster
 
 from . import run_etcdctl, tools

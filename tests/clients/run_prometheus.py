@@ -14,10 +14,10 @@ from typing import Any
 
 from bench.launcher import free_port, until
 from tests.docs.test_examples import examples
+from tests.integration.hosts.test_leave import form
+from tests.integration.monitoring.test_monitoring import ALERTS
 from tests.integration.processes import ProcessCluster
 from tests.integration.test_init_and_join import Host
-from tests.integration.test_leave import form
-from tests.integration.test_monitoring import ALERTS
 
 from .tools import TIMEOUT_S, Fault, run, started
 

@@ -8,8 +8,8 @@ import subprocess
 import tempfile
 from pathlib import Path
 
+from tests.integration.monitoring.test_monitoring import ALERTS, dashboard_queries
 from tests.integration.processes import ProcessCluster
-from tests.integration.test_monitoring import ALERTS, dashboard_queries
 
 from .tools import SOURCES, TIMEOUT_S, Fault, run
 

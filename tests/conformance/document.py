@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from pathlib import Path
 
-from .table import ROWS
+from tests.conformance.table import ROWS
 
 PAGE = Path(__file__).parents[2] / "docs" / "conformance.md"
 

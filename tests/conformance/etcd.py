@@ -12,9 +12,8 @@ from typing import Any
 from websockets.sync.client import connect
 
 from bench.launcher import Server, free_port, single_etcd
-
-from . import gateway
-from .vocabulary import (
+from tests.conformance import gateway
+from tests.conformance.vocabulary import (
     Canceled,
     CancelWatch,
     Created,

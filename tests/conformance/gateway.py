@@ -9,8 +9,7 @@ from base64 import b64decode, b64encode
 from typing import Any
 
 from coord.errors import Code
-
-from .vocabulary import (
+from tests.conformance.vocabulary import (
     Alarm,
     Alarms,
     Alive,

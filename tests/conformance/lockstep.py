@@ -7,10 +7,10 @@ from typing import Any
 
 from attrs import define, evolve
 
-from .machine import MachineDriver
-from .runner import Driver, without_others
-from .short_forms import COMPACTED, FUTURE, KEY_NOT_FOUND, LEASE_NOT_FOUND
-from .vocabulary import (
+from tests.conformance.machine import MachineDriver
+from tests.conformance.runner import Driver, without_others
+from tests.conformance.short_forms import COMPACTED, FUTURE, KEY_NOT_FOUND, LEASE_NOT_FOUND
+from tests.conformance.vocabulary import (
     Created,
     Found,
     Happened,

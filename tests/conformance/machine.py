@@ -13,9 +13,8 @@ from coord.protocol.entries import Frame, WritesHeader, encode_writes
 from coord.protocol.ops import Op, Resolved
 from coord.protocol.ranges import parse_range
 from simulators.stores.memory_backend import MemoryBackend
-
-from . import wire
-from .vocabulary import Alarm, Happened, KeepAlive, Leases, Range, Refused, Request, TimeToLive, Txn
+from tests.conformance import wire
+from tests.conformance.vocabulary import Alarm, Happened, KeepAlive, Leases, Range, Refused, Request, TimeToLive, Txn
 
 LEASE_FLOOR_S = 2
 MAX_TXN_OPS = 128

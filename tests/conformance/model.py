@@ -7,10 +7,9 @@ from typing import Any
 from coord.errors import Code
 from coord.protocol.ops import Op
 from simulators.model.store import Model
-
-from . import wire
-from .machine import LEASE_FLOOR_S
-from .vocabulary import KeepAlive, Leases, Range, Refused, Request, TimeToLive, Txn
+from tests.conformance import wire
+from tests.conformance.machine import LEASE_FLOOR_S
+from tests.conformance.vocabulary import KeepAlive, Leases, Range, Refused, Request, TimeToLive, Txn
 
 
 class ModelDriver:

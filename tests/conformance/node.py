@@ -14,10 +14,9 @@ from websockets.typing import Subprotocol
 from coord.codec import decode, encode
 from coord.errors import ApiError
 from coord.protocol.ops import SUBPROTOCOL, ClientMessage, Method, Notification, ServerMessage
-
-from . import wire
-from .etcd import ANSWER_WAIT_S, MESSAGE_BYTES_MAX, check_whole_revisions
-from .vocabulary import (
+from tests.conformance import wire
+from tests.conformance.etcd import ANSWER_WAIT_S, MESSAGE_BYTES_MAX, check_whole_revisions
+from tests.conformance.vocabulary import (
     Canceled,
     CancelWatch,
     Created,

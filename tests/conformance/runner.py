@@ -7,7 +7,17 @@ from zlib import crc32
 
 from attrs import evolve
 
-from .vocabulary import Either, LeaseIds, Nothing, Refused, Remaining, Request, Row, Scope, WatchRefused
+from tests.conformance.vocabulary import (
+    Either,
+    LeaseIds,
+    Nothing,
+    Refused,
+    Remaining,
+    Request,
+    Row,
+    Scope,
+    WatchRefused,
+)
 
 
 class Driver(Protocol):

@@ -10,8 +10,7 @@ from hypothesis import strategies as st
 from hypothesis.strategies import SearchStrategy
 
 from coord.types import CompareResult, CompareTarget, SortOrder, SortTarget
-
-from .vocabulary import (
+from tests.conformance.vocabulary import (
     At,
     Compact,
     Compare,

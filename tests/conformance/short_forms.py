@@ -11,8 +11,7 @@ from typing import Any
 from attrs import evolve
 
 from coord.errors import Code
-
-from .vocabulary import (
+from tests.conformance.vocabulary import (
     ANY,
     At,
     Canceled,

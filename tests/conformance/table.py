@@ -2,28 +2,28 @@
 
 from __future__ import annotations
 
-from . import (
-    rows_alarms,
-    rows_compaction,
-    rows_compares,
-    rows_leases,
-    rows_ranges,
-    rows_revisions,
-    rows_txns,
-    rows_watch_events,
-    rows_watches,
-    rows_writes,
+from tests.conformance.rows import (
+    alarms,
+    compaction,
+    compares,
+    leases,
+    ranges,
+    revisions,
+    txns,
+    watch_events,
+    watches,
+    writes,
 )
 
 ROWS = (
-    *rows_revisions.ROWS,
-    *rows_ranges.ROWS,
-    *rows_writes.ROWS,
-    *rows_compaction.ROWS,
-    *rows_txns.ROWS,
-    *rows_compares.ROWS,
-    *rows_leases.ROWS,
-    *rows_watches.ROWS,
-    *rows_watch_events.ROWS,
-    *rows_alarms.ROWS,
+    *revisions.ROWS,
+    *ranges.ROWS,
+    *writes.ROWS,
+    *compaction.ROWS,
+    *txns.ROWS,
+    *compares.ROWS,
+    *leases.ROWS,
+    *watches.ROWS,
+    *watch_events.ROWS,
+    *alarms.ROWS,
 )

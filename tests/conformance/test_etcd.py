@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from .etcd import EtcdDriver, etcd_server
-from .runner import run
-from .table import ROWS
-from .vocabulary import Row
+from tests.conformance.etcd import EtcdDriver, etcd_server
+from tests.conformance.runner import run
+from tests.conformance.table import ROWS
+from tests.conformance.vocabulary import Row
 
 pytestmark = pytest.mark.conformance
 

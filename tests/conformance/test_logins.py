@@ -14,10 +14,9 @@ from bench.launcher import free_port
 from coord.etcd.encoding.protobuf import read, write
 from coord.etcd.services.handler_table import HANDLERS
 from coord.etcd.services.unary import UNARY_CALLS
+from tests.conformance.etcd import etcd_server
 from tests.integration.certificates import Files
 from tests.integration.cluster import NodeProcess
-
-from .etcd import etcd_server
 
 METHODS: dict[str, Any] = {path.partition(".")[2]: (path, one) for path, one in {**UNARY_CALLS, **HANDLERS}.items()}
 OK = "OK"

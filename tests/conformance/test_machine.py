@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from .machine import MachineDriver
-from .runner import run
-from .table import ROWS
-from .vocabulary import Row
+from tests.conformance.machine import MachineDriver
+from tests.conformance.runner import run
+from tests.conformance.table import ROWS
+from tests.conformance.vocabulary import Row
 
 CHECKED_HERE = [row for row in ROWS if not row.watches and not row.edge]
 

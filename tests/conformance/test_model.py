@@ -6,15 +6,14 @@ import pytest
 from hypothesis import given, settings
 
 from coord.errors import Code
-
-from .lockstep import Lockstep
-from .machine import MachineDriver
-from .model import ModelDriver
-from .runner import run
-from .sequences import SEQUENCES
-from .short_forms import INVALID_SORT
-from .table import ROWS
-from .vocabulary import Alarm, Either, Refused, Request, Row
+from tests.conformance.lockstep import Lockstep
+from tests.conformance.machine import MachineDriver
+from tests.conformance.model import ModelDriver
+from tests.conformance.runner import run
+from tests.conformance.sequences import SEQUENCES
+from tests.conformance.short_forms import INVALID_SORT
+from tests.conformance.table import ROWS
+from tests.conformance.vocabulary import Alarm, Either, Refused, Request, Row
 
 
 def is_about_request_shape(row: Row) -> bool:

@@ -8,11 +8,10 @@ from pathlib import Path
 import pytest
 
 from bench.launcher import Server
-
-from .node import NodeDriver
-from .runner import run
-from .table import ROWS
-from .vocabulary import Row
+from tests.conformance.node import NodeDriver
+from tests.conformance.runner import run
+from tests.conformance.table import ROWS
+from tests.conformance.vocabulary import Row
 
 
 @pytest.fixture(scope="module")

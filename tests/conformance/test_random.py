@@ -8,13 +8,12 @@ import pytest
 from hypothesis import HealthCheck, Phase, given, settings
 
 from bench.launcher import Server
-
-from .etcd import EtcdDriver, etcd_server
-from .lockstep import Lockstep
-from .machine import MachineDriver
-from .node import NodeDriver
-from .sequences import SEQUENCES
-from .vocabulary import Request
+from tests.conformance.etcd import EtcdDriver, etcd_server
+from tests.conformance.lockstep import Lockstep
+from tests.conformance.machine import MachineDriver
+from tests.conformance.node import NodeDriver
+from tests.conformance.sequences import SEQUENCES
+from tests.conformance.vocabulary import Request
 
 RANDOM = settings(derandomize=True, deadline=None, suppress_health_check=list(HealthCheck), phases=[Phase.generate])
 

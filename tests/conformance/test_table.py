@@ -5,13 +5,12 @@ from __future__ import annotations
 import pytest
 
 from coord.errors import Code
-
-from .document import PAGE, page
-from .machine import MachineDriver
-from .runner import run
-from .short_forms import EMPTY_KEY, either, found, get, kv, put, row, wrote
-from .table import ROWS
-from .vocabulary import Either, Refused, Row
+from tests.conformance.document import PAGE, page
+from tests.conformance.machine import MachineDriver
+from tests.conformance.runner import run
+from tests.conformance.short_forms import EMPTY_KEY, either, found, get, kv, put, row, wrote
+from tests.conformance.table import ROWS
+from tests.conformance.vocabulary import Either, Refused, Row
 
 
 def test_row_names_are_unique() -> None:

@@ -6,8 +6,7 @@ from typing import Any
 
 from coord.protocol.ops import AlarmAction, Method, Op
 from coord.types import AlarmType, CompareResult, CompareTarget, SortOrder, SortTarget
-
-from .vocabulary import (
+from tests.conformance.vocabulary import (
     Alarm,
     Alarms,
     Alive,

@@ -17,8 +17,7 @@ import pytest
 
 import coord
 from bench.launcher import free_port, until
-
-from .test_examples import Access, examples
+from tests.docs.test_examples import Access, examples
 
 SOON_S = 60.0
 SHOP, EXPORT = (code for _, code in examples("python", "docs/fastapi.md"))

@@ -7,7 +7,7 @@ import sys
 
 import pytest
 
-from .test_examples import Access, examples, run
+from tests.docs.test_examples import Access, examples, run
 
 pytestmark = pytest.mark.slow
 

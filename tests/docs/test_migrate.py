@@ -12,9 +12,9 @@ from threading import Thread
 import pytest
 from fakeredis import TcpFakeServer
 
-from .small_consul import SmallConsul
-from .small_zookeeper import SmallZooKeeper
-from .test_examples import BLOCK, ROOT, Access, run
+from tests.docs.small_consul import SmallConsul
+from tests.docs.small_zookeeper import SmallZooKeeper
+from tests.docs.test_examples import BLOCK, ROOT, Access, run
 
 PAGE = (ROOT / "docs" / "migrate.md").read_text(encoding="utf-8")
 SECTIONS = {part.partition("\n")[0]: part for part in re.split("^## ", PAGE, flags=re.MULTILINE) if BLOCK.search(part)}

@@ -6,7 +6,7 @@ import time
 
 import pytest
 
-from .test_examples import examples
+from tests.docs.test_examples import examples
 
 BLOCKS = [code for _, code in examples("python", "docs/testing.md")]
 CPU_SECONDS_MAX = 60.0

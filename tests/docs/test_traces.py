@@ -7,7 +7,7 @@ import sys
 
 import pytest
 
-from .test_examples import Access, all_forms, examples, run
+from tests.docs.test_examples import Access, all_forms, examples, run
 
 (PROGRAM,) = (code for _, code in examples("python", "docs/client.md") if "TracerProvider" in code)
 IN_MEMORY = """

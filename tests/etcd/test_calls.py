@@ -16,7 +16,7 @@ from coord.limits import KIB, TXN_DEPTH_MAX
 from coord.node.node import Node
 from coord.protocol.ops import Method, Op
 from coord.testing.sim.node import SimClient, SimHost, SimSettings
-from simulators.nodes.versions import set_old_version
+from simulators.nodes.upgrades.versions import set_old_version
 from tests.node.cluster_rig import ClusterRig, play_on_cluster, until
 from tests.node.conftest import play
 from tests.transport.http2.helpers import prefixed

@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from .cluster import NodeProcess
-from .processes import ProcessCluster
-from .recorded import keep_run
-from .releases import EACH_EARLIER, EARLIER, LAST, Release, unpack
+from tests.integration.cluster import NodeProcess
+from tests.integration.processes import ProcessCluster
+from tests.integration.recorded import keep_run
+from tests.integration.releases import EACH_EARLIER, EARLIER, LAST, Release, unpack
 
 
 @pytest.fixture

@@ -11,10 +11,9 @@ from collections.abc import Callable
 from pathlib import Path
 
 from coord.cli.commands.nodes.dev.fault_proxy import LinkFault
-
-from .cluster import NodeProcess
-from .faults import CUT, HEALTHY, SILENT
-from .processes import ProcessCluster
+from tests.integration.cluster import NodeProcess
+from tests.integration.faults import CUT, HEALTHY, SILENT
+from tests.integration.processes import ProcessCluster
 
 Fault = Callable[[], str]
 DISK_COPY = "old"

@@ -21,8 +21,7 @@ from attrs import define, field
 
 from bench.launcher import free_port
 from coord.cli.commands.nodes.dev.fault_proxy import LinkFault, Relay, _Connection, _InjectedReset
-
-from .cluster import NodeProcess
+from tests.integration.cluster import NodeProcess
 
 CUT = LinkFault(is_cut=True)
 SILENT = LinkFault(is_silent=True)

@@ -1,4 +1,4 @@
-"""The tests' object storage, which `bench/seaweedfs.py` runs."""
+"""The tests' object storage, which `bench/harness/seaweedfs.py` runs."""
 
 from __future__ import annotations
 
@@ -6,8 +6,8 @@ import urllib.request
 from contextlib import AbstractContextManager
 from pathlib import Path
 
+from bench.harness.seaweedfs import BUCKET, running
 from bench.launcher import free_port
-from bench.seaweedfs import BUCKET, running
 from scripts import needs
 
 

@@ -14,10 +14,9 @@ import coord
 from bench.launcher import free_port, until
 from coord.client.responses import StatusResponse
 from coord.errors import CoordError
-
-from .cluster import NodeProcess
-from .faults import FaultProxies
-from .recorded import keep_run
+from tests.integration.cluster import NodeProcess
+from tests.integration.faults import FaultProxies
+from tests.integration.recorded import keep_run
 
 LEADER_TIMEOUT_S = 120.0
 AGREE_TIMEOUT_S = 180.0

@@ -15,7 +15,7 @@ from typing import Final
 import pytest
 from attrs import frozen
 
-from .cluster import NodeProcess
+from tests.integration.cluster import NodeProcess
 
 FIRST: Final = "bb75cdaa7b09e60092732d44152d0d8bf1dc2d11"
 """The first release that people have stored data with."""

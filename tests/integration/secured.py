@@ -8,9 +8,8 @@ from typing import ClassVar
 from attrs import define, field
 
 import coord
-
-from .certificates import Files
-from .processes import ProcessCluster
+from tests.integration.certificates import Files
+from tests.integration.processes import ProcessCluster
 
 TOKEN_LIFE_S = 3
 """So short that a client which comes back must log in again."""

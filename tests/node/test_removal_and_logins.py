@@ -18,7 +18,7 @@ from coord.protocol.access.invites import Token, claim_hash
 from coord.protocol.ops import Method, Op
 from coord.protocol.peer.messages import Call
 from coord.testing.sim.node import SimClient, peer_url
-from simulators.nodes.versions import set_old_version
+from simulators.nodes.upgrades.versions import set_old_version
 from tests.node.cluster_rig import NAMES, play_on_cluster, until
 from tests.node.test_users import NEW, secure
 

@@ -16,8 +16,8 @@ from attrs import frozen
 from bench.launcher import until
 from coord.client.responses import StatusResponse
 from tests.integration.faults import CUT, SILENT
+from tests.integration.nodes.test_membership import add, members, remove
 from tests.integration.processes import ProcessCluster
-from tests.integration.test_membership import add, members, remove
 
 from . import short_log
 

@@ -6,12 +6,12 @@ from collections import Counter
 
 import pytest
 
-from simulators.nodes.copies import RECREATED, REFUSED
 from simulators.nodes.coverage import FAULTS_INJECTED, must_happen
-from simulators.nodes.imports import ImportOutcome
 from simulators.nodes.plan import Plan
 from simulators.nodes.restores import RestoreMethod
 from simulators.nodes.sim import COVERAGE_SEEDS, Report, main, run, run_mixed, run_rollbacks
+from simulators.nodes.workloads.copies import RECREATED, REFUSED
+from simulators.nodes.workloads.imports import ImportOutcome
 from tests.long_runs import long_run, nightly
 from tests.simulation.conftest import Reports
 

@@ -6,7 +6,7 @@ from collections import Counter
 
 import pytest
 
-from simulators.nodes.scenarios import play
+from simulators.nodes.scenarios.safety import play
 from simulators.programs.exactly_once_scenarios import OPTIONS, SCENARIOS
 from simulators.programs.exactly_once_sim import COVERAGE_SEEDS, LONG_TIMEOUT_S, MUST_HAPPEN, Plan, Report, run
 from tests.long_runs import long_run

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from simulators.nodes.imports import ImportOutcome
 from simulators.nodes.plan import Plan
 from simulators.nodes.sim import run
+from simulators.nodes.workloads.imports import ImportOutcome
 
 
 @pytest.mark.slow

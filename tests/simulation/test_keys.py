@@ -6,7 +6,7 @@ from collections import Counter
 
 import pytest
 
-from simulators.nodes.keys import KEY_EVENTS, POSES, REMOVALS, ROTATIONS
+from simulators.nodes.hosts.keys import KEY_EVENTS, POSES, REMOVALS, ROTATIONS
 from simulators.nodes.sim import run_keys
 from tests.simulation.conftest import Reports
 

@@ -52,7 +52,10 @@ QUICK = {
         "send a single call of a forked child",
         "let a forked child keep the locks of its parent",
     ),
-    "simulators.mutants.lock_calls": ("remove the key at the end of an inner block", "take an outage for a taken lock"),
+    "simulators.mutants.recipes.lock_calls": (
+        "remove the key at the end of an inner block",
+        "take an outage for a taken lock",
+    ),
     "simulators.mutants.features": (
         "delete the owner's key for a call that was given up",
         "let a watch outlive its permission",
@@ -60,8 +63,8 @@ QUICK = {
     "simulators.mutants.isolation": ("keep isolation secret", "close each dial that finds an isolated member"),
     "simulators.mutants.progress": ("be ready by a round that is not applied",),
     "simulators.mutants.slow_disks": ("hand over after one slow write", "begin a new term while votes are synced"),
-    "simulators.mutants.jobs": ("delete an item after an error",),
-    "simulators.mutants.producers": ("take a used id for a false condition",),
+    "simulators.mutants.recipes.jobs": ("delete an item after an error",),
+    "simulators.mutants.recipes.producers": ("take a used id for a false condition",),
     "simulators.mutants.scripted": (
         "drop the rest of a compare's line",
         "drop a second transaction",
@@ -75,7 +78,9 @@ QUICK = {
 FOUND = [
     *((list_name, find(list_name, name)) for list_name, names in QUICK.items() for name in names),
     *read_lists(("simulators.mutants.rollback", "simulators.mutants.lost_disks", "simulators.mutants.entries")),
-    *read_lists(("simulators.mutants.starts", "simulators.mutants.fences", "simulators.mutants.margins")),
+    *read_lists(
+        ("simulators.mutants.starts", "simulators.mutants.recipes.fences", "simulators.mutants.recipes.margins")
+    ),
 ]
 IN_CI = dict(FOUND)
 """The last of each list. That shows that its simulator can still fail."""

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from simulators.nodes.authors import CHECKED
-from simulators.nodes.past import REVERTED
 from simulators.nodes.plan import Plan
 from simulators.nodes.sim import run
+from simulators.nodes.workloads.authors import CHECKED
+from simulators.nodes.workloads.past import REVERTED
 
 
 @pytest.mark.slow

@@ -8,8 +8,8 @@ from coord.protocol.ops import Op
 from coord.testing.cluster import Cluster
 from simulators.mutants.hunt import Mutant, run_in_subprocess
 from simulators.mutants.reads import MUTANTS
-from simulators.nodes.read_scenarios import READ_SCENARIOS
-from simulators.nodes.scenarios import play
+from simulators.nodes.scenarios.reads import READ_SCENARIOS
+from simulators.nodes.scenarios.safety import play
 
 
 @pytest.mark.slow

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from simulators.nodes.scenarios import play
+from simulators.nodes.scenarios.safety import play
 from simulators.programs.watch_scenarios import SCENARIOS
 
 

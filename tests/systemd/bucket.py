@@ -5,8 +5,8 @@ from __future__ import annotations
 import re
 import shlex
 
-from bench.seaweedfs import BUCKET, IDENTITIES, SECRET, SERVER_FLAGS
-from tests.docs.test_runbooks import Page
+from bench.harness.seaweedfs import BUCKET, IDENTITIES, SECRET, SERVER_FLAGS
+from tests.docs.operations.test_runbooks import Page
 
 from .machine import Host
 

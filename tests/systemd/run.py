@@ -11,7 +11,7 @@ from contextlib import contextmanager
 from itertools import count
 from typing import Any
 
-from tests.docs.test_runbooks import Page
+from tests.docs.operations.test_runbooks import Page
 
 from . import bucket, image
 from .machine import Host, Machine, booted

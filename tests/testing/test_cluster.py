@@ -14,7 +14,7 @@ from coord.testing.deterministic import run_seeded
 from coord.testing.sim.connection import ConnectionLost
 from coord.types import AlarmType
 from simulators.nodes.convergence import state_of
-from simulators.nodes.scenarios import SCENARIOS, SIZES, others, play
+from simulators.nodes.scenarios.safety import SCENARIOS, SIZES, others, play
 from tests.node import cluster_rig
 
 until = partial(cluster_rig.until, within_s=20, each_s=0.01)

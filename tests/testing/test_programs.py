@@ -12,7 +12,7 @@ from coord.errors import ConnectionFailed, DeadlineExceeded, OutcomeUnknown, Una
 from coord.limits import PING_TIMEOUT_S
 from coord.testing import Cluster, open_cluster, run_seeded
 from coord.testing.deterministic import Trace
-from simulators.nodes.scenarios import others, play
+from simulators.nodes.scenarios.safety import others, play
 
 
 async def tick(cluster: Cluster, ticks: list[float], **options: float) -> None:

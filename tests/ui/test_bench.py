@@ -7,5 +7,5 @@ from tests.ui.test_page import VIEWS
 
 
 def test_each_view_is_measured() -> None:
-    lines = run("page.py", "--keys=200", "--rounds=1", "--seconds=0.1").stdout.splitlines()
+    lines = run("page", "--keys=200", "--rounds=1", "--seconds=0.1").stdout.splitlines()
     assert tuple(line.partition(":")[0] for line in lines[-len(VIEWS) :]) == VIEWS

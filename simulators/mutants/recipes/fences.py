@@ -66,7 +66,7 @@ MUTANTS: Final = (
 
 def hunt(seed: int, setting: str) -> SeedResult:
     """Play a scenario."""
-    from simulators.nodes.scenarios import play
+    from simulators.nodes.scenarios.safety import play
     from simulators.programs.fence_scenarios import SCENARIOS
 
     scenario = SCENARIOS[setting]

@@ -18,8 +18,8 @@ Besides the usual checks, a run fails if:
 - two members could not verify each other's certificates at any moment, or the last rotation does not end;
 - a member that was absent or has moved is not ready within 30 s.
 
-Simulated certificates are only names, and a join has no token. `tests/integration/test_removed_host.py` tries the real
-files of a removed host.
+Simulated certificates are only names, and a join has no token. `tests/integration/hosts/test_removed_host.py` tries the
+real files of a removed host.
 """
 
 from __future__ import annotations
@@ -43,10 +43,10 @@ from coord.testing.sim.node import SimHost, peer_url
 from simulators.nodes.clones import clone_machine, run_clone
 from simulators.nodes.convergence import RECOVERY_TIMEOUT_S
 from simulators.nodes.faults import Fault, Nemesis
+from simulators.nodes.hosts.removed_hosts import RemovedHost, RemovedHosts
+from simulators.nodes.hosts.rotations import Cas, first_state, key_of
 from simulators.nodes.operator import PAUSE_S, Operator
 from simulators.nodes.operator_faults import VOTERS_MIN, have_all_joined, operator_of
-from simulators.nodes.removed_hosts import RemovedHost, RemovedHosts
-from simulators.nodes.rotations import Cas, first_state, key_of
 
 JOINS: Final = "joins with a key"
 REMOVALS: Final = "removals of a key"

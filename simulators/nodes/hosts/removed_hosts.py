@@ -21,7 +21,7 @@ from coord.protocol.peer.frames import decode_frame
 from coord.testing.cluster import Cluster
 from coord.testing.memory_links import MemoryLink
 from coord.testing.sim.node import SimHost
-from simulators.nodes.rotations import key_of
+from simulators.nodes.hosts.rotations import key_of
 
 _CHECK_S: Final = 0.05
 

@@ -24,8 +24,8 @@ from coord.testing.sim.connection import ConnectionLost
 from coord.testing.sim.node import peer_url
 from simulators.nodes.clones import clone_machine, run_clone
 from simulators.nodes.convergence import hash_of
-from simulators.nodes.entry_scenarios import ENTRY_SCENARIOS
-from simulators.nodes.rollback_scenarios import ROLLBACK_SCENARIOS
+from simulators.nodes.scenarios.entries import ENTRY_SCENARIOS
+from simulators.nodes.scenarios.rollbacks import ROLLBACK_SCENARIOS
 
 Scenario = Callable[[Cluster], Awaitable[None]]
 

@@ -10,7 +10,7 @@ import trio
 
 from coord.protocol.ops import Method
 from coord.testing.cluster import Cluster, State
-from simulators.nodes.slow_disk_scenarios import writing
+from simulators.nodes.scenarios.slow_disks import writing
 
 TTL_S: Final = 5
 

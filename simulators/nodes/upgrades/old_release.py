@@ -33,7 +33,7 @@ from coord.testing.checks.ledger import Ledger
 from coord.testing.cluster import Cluster
 from coord.testing.sim.backend import SimState
 from simulators.model.replay import Replay
-from simulators.nodes.quotas import SMALL_QUOTAS
+from simulators.nodes.workloads.quotas import SMALL_QUOTAS
 
 COMMITS: Final = {
     "0.2": "018c179",
@@ -54,7 +54,7 @@ _PROGRAM: Final = Path(__file__).with_name("old_release_program.py")
 def old_source(release: str) -> Path | None:
     """Return a directory with the old release, or None if the history lacks it, as that of a shallow clone does."""
     commit = COMMITS[release]
-    command = ["git", "-C", str(Path(__file__).parents[2]), "archive", commit, "src", "simulators/stores"]
+    command = ["git", "-C", str(Path(__file__).parents[3]), "archive", commit, "src", "simulators/stores"]
     try:
         archive = subprocess.run(command, capture_output=True, check=True).stdout
     except (OSError, subprocess.CalledProcessError):

@@ -14,7 +14,7 @@ from coord.protocol.features import NEWEST, OLDEST
 from simulators.nodes.convergence import upgrade_outdated
 from simulators.nodes.faults import Fault, Nemesis
 from simulators.nodes.operator_faults import GROWN_MAX, operator_of
-from simulators.nodes.versions import NEWER, NEXT, OLDER
+from simulators.nodes.upgrades.versions import NEWER, NEXT, OLDER
 
 
 async def _other_release(nemesis: Nemesis) -> None:

@@ -20,9 +20,9 @@ from coord.protocol.ops import OldPassword, Op
 from coord.testing.cluster import Cluster
 from coord.testing.sim.connection import ConnectionLost
 from coord.types import PermissionType
-from simulators.nodes.clients import EVERYTHING, Caller, World
-from simulators.nodes.etcd_connection import WRITES
 from simulators.nodes.operator import Operator
+from simulators.nodes.workloads.clients import EVERYTHING, Caller, World
+from simulators.nodes.workloads.etcd_connection import WRITES
 
 TRUSTED: Final = "ann"
 """It may nearly always read and write all keys."""

@@ -25,8 +25,8 @@ from coord.testing.cluster import Member
 from coord.testing.sim.connection import ConnectionLost
 from simulators.checks.auth import Access
 from simulators.checks.locks import Fenced, Holding
-from simulators.nodes.authors import Authorship, NamedConnection
-from simulators.nodes.etcd_connection import WRITES, EtcdConnection
+from simulators.nodes.workloads.authors import Authorship, NamedConnection
+from simulators.nodes.workloads.etcd_connection import WRITES, EtcdConnection
 
 EVERYTHING: Final = (b"\0", b"\0")
 EPOCH_CALLS: Final = 60

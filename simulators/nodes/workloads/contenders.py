@@ -16,9 +16,9 @@ from coord.protocol.ops import Op
 from coord.testing.cluster import Cluster
 from coord.testing.sim.connection import ConnectionLost
 from simulators.checks.locks import Holding
-from simulators.nodes.auth import ROOT_PASSWORD
-from simulators.nodes.clients import Caller
-from simulators.nodes.etcd_connection import EtcdConnection
+from simulators.nodes.workloads.auth import ROOT_PASSWORD
+from simulators.nodes.workloads.clients import Caller
+from simulators.nodes.workloads.etcd_connection import EtcdConnection
 
 _TTL_S: Final = 2
 _LOCK: Final = ("v3lockpb.Lock/Lock", "v3lockpb.Lock/Unlock")

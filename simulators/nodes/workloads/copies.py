@@ -14,9 +14,9 @@ from coord.mvcc.auth.store import ROOT
 from coord.protocol.ops import Op
 from coord.testing.cluster import Cluster
 from simulators.checks.locks import Fenced
-from simulators.nodes.auth import ROOT_PASSWORD
-from simulators.nodes.clients import Caller
-from simulators.nodes.contenders import ELECTION, call_once
+from simulators.nodes.workloads.auth import ROOT_PASSWORD
+from simulators.nodes.workloads.clients import Caller
+from simulators.nodes.workloads.contenders import ELECTION, call_once
 
 CONTENDED_KEYS: Final = b"f/", b"f0"
 _NAME: Final = "f/1"

@@ -13,7 +13,7 @@ import trio
 from coord.errors import Code
 from coord.protocol.ops import Op
 from coord.testing.checks.history import Operation
-from simulators.nodes.clients import CALLS_PER_S, Caller
+from simulators.nodes.workloads.clients import CALLS_PER_S, Caller
 
 ADDED: Final = "adds"
 OUT_OF_RANGE: Final = "adds that the value or the sum refused"

@@ -19,7 +19,7 @@ from coord.etcd.encoding import protobuf
 from coord.protocol.ops import Method, Op
 from coord.testing.checks.history import WatchEnd, WatchEvents, WatchProgress, WatchRecord
 from coord.testing.sim.connection import Process
-from simulators.nodes.grpc import Channel, GrpcError, Stream
+from simulators.nodes.workloads.grpc import Channel, GrpcError, Stream
 
 Message = list[Any]
 

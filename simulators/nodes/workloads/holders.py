@@ -11,9 +11,9 @@ from coord.client.client import Client
 from coord.errors import CoordError
 from coord.mvcc.auth.store import ROOT
 from coord.testing.cluster import Cluster
-from simulators.nodes.auth import ROOT_PASSWORD
-from simulators.nodes.clients import Caller, World
-from simulators.nodes.contenders import contend_by_recipe
+from simulators.nodes.workloads.auth import ROOT_PASSWORD
+from simulators.nodes.workloads.clients import Caller, World
+from simulators.nodes.workloads.contenders import contend_by_recipe
 
 
 async def list_and_break(caller: Caller, cluster: Cluster) -> None:

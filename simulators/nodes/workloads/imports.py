@@ -13,7 +13,7 @@ from attrs import define
 from coord.protocol.ops import Op
 from coord.testing.checks.history import Outcome
 from simulators.model.store import State
-from simulators.nodes.clients import Caller
+from simulators.nodes.workloads.clients import Caller
 
 _PARTS_MAX: Final = 16
 _TTL_S: Final = 2

@@ -11,8 +11,8 @@ from coord.errors import CoordError, ResourceExhausted
 from coord.protocol.access.user_limits import KEEP
 from coord.protocol.ops import Op
 from coord.testing.cluster import Cluster
-from simulators.nodes.auth import LIMITED, TRUSTED
-from simulators.nodes.clients import Caller
+from simulators.nodes.workloads.auth import LIMITED, TRUSTED
+from simulators.nodes.workloads.clients import Caller
 
 
 async def change_limits(caller: Caller) -> None:

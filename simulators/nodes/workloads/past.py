@@ -16,7 +16,7 @@ from coord.testing.checks.ledger import Ledger
 from coord.testing.sim.connection import ConnectionLost
 from simulators.model.replay import Replay
 from simulators.model.store import Model
-from simulators.nodes.clients import Caller
+from simulators.nodes.workloads.clients import Caller
 
 REVERTED: Final = "reverts"
 _INTERVAL: Final = [b"past/", b"past0"]

@@ -19,7 +19,7 @@ from coord.node.node import Node
 from coord.testing.cluster import Cluster
 from coord.testing.sim.connection import ConnectionLost
 from simulators.checks.progress import DEAD_TTL, LEASE, LOCK, NEAR, READ, SESSION, TTL, WATCH, ProgressChecker
-from simulators.nodes.auth import ROOT_PASSWORD
+from simulators.nodes.workloads.auth import ROOT_PASSWORD
 
 LOCK_NAMES: Final = (b"p/lock", b"p/lock", b"p/lock/a")
 """Two clients hand one lock to each other. The keys of the third lie among theirs."""

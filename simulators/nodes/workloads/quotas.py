@@ -17,9 +17,9 @@ from coord.protocol.features import QUOTAS
 from coord.protocol.ops import Op
 from coord.testing.cluster import Cluster, State
 from simulators.model.quotas import use_of
-from simulators.nodes.auth import ROOT_PASSWORD
-from simulators.nodes.clients import Caller
 from simulators.nodes.operator import Operator
+from simulators.nodes.workloads.auth import ROOT_PASSWORD
+from simulators.nodes.workloads.clients import Caller
 
 RECOUNTS: Final = "quotas recounted", "quotas recounted before their count was finished", "allowances recounted"
 _PREFIXES: Final = (b"a/", b"i/", b"l/", b"l/1/", b"m", b"n/", b"q/", b"q/", b"q/1", b"w/", b"w/1")

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from .short_forms import (
+from tests.conformance.short_forms import (
     CORRUPT,
     DUPLICATE_KEY,
     EMPTY_KEY,
@@ -21,7 +21,7 @@ from .short_forms import (
     txn,
     wrote,
 )
-from .vocabulary import Alarm, Alarms, Alive, At, Compact, Grant, Granted, KeepAlive, Lease, Revoke
+from tests.conformance.vocabulary import Alarm, Alarms, Alive, At, Compact, Grant, Granted, KeepAlive, Lease, Revoke
 
 GONE = 77
 RAISED = Alarms(((GONE, "NOSPACE"),))

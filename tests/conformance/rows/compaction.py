@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from .short_forms import (
+from tests.conformance.short_forms import (
     COMPACTED,
     FUTURE,
     delete,
@@ -18,7 +18,7 @@ from .short_forms import (
     txn,
     wrote,
 )
-from .vocabulary import At, Between, Compact, Done, Grant, Lease, Name, Remaining, Revoke, TimeToLive
+from tests.conformance.vocabulary import At, Between, Compact, Done, Grant, Lease, Name, Remaining, Revoke, TimeToLive
 
 ROWS = section(
     "1.3 Compaction",

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from .short_forms import EVERYTHING, delete, failed, put, row, section, succeeded, txn, when
-from .vocabulary import At, Grant, Lease, PrefixEnd, Row, TxnDone
+from tests.conformance.short_forms import EVERYTHING, delete, failed, put, row, section, succeeded, txn, when
+from tests.conformance.vocabulary import At, Grant, Lease, PrefixEnd, Row, TxnDone
 
 _RELATIONS = {
     "=": (False, True, False),

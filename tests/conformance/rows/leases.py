@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 from coord.errors import Code
-
-from .short_forms import (
+from tests.conformance.short_forms import (
     LEASE_EXISTS,
     LEASE_NOT_FOUND,
     TTL_TOO_LARGE,
@@ -24,7 +23,7 @@ from .short_forms import (
     when,
     wrote,
 )
-from .vocabulary import (
+from tests.conformance.vocabulary import (
     Alive,
     At,
     Between,

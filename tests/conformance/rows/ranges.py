@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from attrs import evolve
 
-from .short_forms import (
+from tests.conformance.short_forms import (
     COMPACTED,
     EMPTY_KEY,
     EVERYTHING,
@@ -21,7 +21,7 @@ from .short_forms import (
     section,
     wrote,
 )
-from .vocabulary import At, Compact, Grant, KeyValue, Lease, Name, Put, Range
+from tests.conformance.vocabulary import At, Compact, Grant, KeyValue, Lease, Name, Put, Range
 
 DATA = (put("b", "2"), put("a", "3"), put("d", "1"), put("c", "4"), put("a", "0"))
 """Keys that sort differently by key, version, create revision, mod revision and value."""

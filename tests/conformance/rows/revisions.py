@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from .short_forms import (
+from tests.conformance.short_forms import (
     DUPLICATE_KEY,
     EMPTY_KEY,
     KEY_NOT_FOUND,
@@ -24,7 +24,7 @@ from .short_forms import (
     when,
     wrote,
 )
-from .vocabulary import At, Compact, Found, Grant, Granted, KeepAlive, Lease, PutDone, Revoke
+from tests.conformance.vocabulary import At, Compact, Found, Grant, Granted, KeepAlive, Lease, PutDone, Revoke
 
 ROWS = section(
     "1.2 Revisions",

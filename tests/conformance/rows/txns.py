@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from .short_forms import (
+from tests.conformance.short_forms import (
     DUPLICATE_KEY,
     EMPTY_KEY,
     EVERYTHING,
@@ -29,7 +29,7 @@ from .short_forms import (
     when,
     wrote,
 )
-from .vocabulary import At, Grant, Lease, Put, Txn, TxnDone
+from tests.conformance.vocabulary import At, Grant, Lease, Put, Txn, TxnDone
 
 MANY = 128
 """The default of `--max-txn-ops`."""

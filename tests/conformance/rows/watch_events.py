@@ -2,8 +2,19 @@
 
 from __future__ import annotations
 
-from .short_forms import delete, delete_event, delete_prefix, kv, put, put_event, receives, row, section, txn
-from .vocabulary import At, Compact, Created, Grant, Lease, Name, PrefixEnd, Revoke, Watch
+from tests.conformance.short_forms import (
+    delete,
+    delete_event,
+    delete_prefix,
+    kv,
+    put,
+    put_event,
+    receives,
+    row,
+    section,
+    txn,
+)
+from tests.conformance.vocabulary import At, Compact, Created, Grant, Lease, Name, PrefixEnd, Revoke, Watch
 
 BIG = "x" * 700_000
 """Three of these values in one revision exceed the size of a message."""

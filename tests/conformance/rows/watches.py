@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from .short_forms import (
+from tests.conformance.short_forms import (
     COMPACTED_WATCH,
     DUPLICATE_WATCH,
     EMPTY_WATCH,
@@ -18,7 +18,7 @@ from .short_forms import (
     row,
     section,
 )
-from .vocabulary import (
+from tests.conformance.vocabulary import (
     At,
     Canceled,
     CancelWatch,

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from .short_forms import (
+from tests.conformance.short_forms import (
     EMPTY_KEY,
     EVERYTHING,
     KEY_NOT_FOUND,
@@ -22,7 +22,7 @@ from .short_forms import (
     section,
     wrote,
 )
-from .vocabulary import Between, Grant, Lease, Name, Put, Remaining, Revoke, TimeToLive
+from tests.conformance.vocabulary import Between, Grant, Lease, Name, Put, Remaining, Revoke, TimeToLive
 
 _PUTS = section(
     "1.3 Puts",

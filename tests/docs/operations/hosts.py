@@ -12,7 +12,7 @@ from pathlib import Path
 
 from bench.launcher import free_port
 
-ROOT = Path(__file__).parents[2]
+ROOT = Path(__file__).parents[3]
 ANSWERS = "a secret \n" * 3
 """What is typed if a command asks for passwords."""
 BLOCK_TIMEOUT_S = 180.0

@@ -6,10 +6,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.docs.test_operations import SERVE
+from tests.docs.operations.test_operations import SERVE
 from tests.docs.test_walkthrough import BLOCK, SECTION, Shell
 
-PAGE = Path(__file__).parents[2] / "docs" / "backups.md"
+PAGE = Path(__file__).parents[3] / "docs" / "backups.md"
 REFERENCE = PAGE.parent / "reference" / "backups.md"
 
 

@@ -14,7 +14,7 @@ import pytest
 from tests.docs.test_walkthrough import BLOCK, Shell
 from tests.etcd.files.files import real, written
 
-PAGE = Path(__file__).parents[2] / "docs" / "etcd-files.md"
+PAGE = Path(__file__).parents[3] / "docs" / "etcd-files.md"
 ETCDCTL = '#!/bin/sh\n[ "$*" = "--endpoints=127.0.0.1:2379 snapshot save etcd.snapshot" ] && cp made.snapshot "$4"\n'
 ETCDUTL = '#!/bin/sh\n[ "$1 $2 $4" = "snapshot restore --data-dir=etcd.data" ] && coord snapshot verify "$3"\n'
 

@@ -12,7 +12,7 @@ from tests.docs.test_walkthrough import BLOCK, SECTION, Shell
 
 pytestmark = pytest.mark.slow
 
-PAGE = Path(__file__).parents[2] / "docs" / "members.md"
+PAGE = Path(__file__).parents[3] / "docs" / "members.md"
 BY_HAND = PAGE.with_name("by-hand.md")
 MEMBER = re.compile(r"^([0-9a-f]+), (\w+), (\w*), (.*), (.*), (\w+)$", re.MULTILINE)
 ID = re.compile(r"\b[0-9a-f]{16}\b")

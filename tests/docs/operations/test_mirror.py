@@ -8,9 +8,9 @@ import pytest
 
 from bench.launcher import until
 from tests.docs.test_walkthrough import BLOCK, Shell
-from tests.integration.mirrors import TIMEOUT_S, sides, wait_equal
+from tests.integration.copying.mirrors import TIMEOUT_S, sides, wait_equal
 
-PAGE = Path(__file__).parents[2] / "docs" / "mirror.md"
+PAGE = Path(__file__).parents[3] / "docs" / "mirror.md"
 
 
 @pytest.mark.slow

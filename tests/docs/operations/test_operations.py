@@ -20,7 +20,7 @@ export COORD_ENDPOINTS=127.0.0.1:7379
 coord serve --listen-client-urls=http://127.0.0.1:7379 --listen-peer-urls=http://127.0.0.1:7380 2> log.txt &
 until coord endpoint health > health.txt 2>&1; do sleep 0.5; done
 """
-PAGE = Path(__file__).parents[2] / "docs" / "operations.md"
+PAGE = Path(__file__).parents[3] / "docs" / "operations.md"
 
 
 def test_the_restore_drill_has_all_data(shell: Shell) -> None:

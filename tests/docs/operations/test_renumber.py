@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.docs.test_members import PAGE
+from tests.docs.operations.test_members import PAGE
 from tests.docs.test_walkthrough import BLOCK, SECTION, Shell
 
 pytestmark = pytest.mark.slow

@@ -22,7 +22,7 @@ from dns import exception, message, query, rcode
 import coord
 from bench.launcher import free_port, until
 from tests.cli import runners
-from tests.docs.test_services import PATH, ROOT, WAIT_S, status_of
+from tests.docs.operations.test_services import PATH, ROOT, WAIT_S, status_of
 
 pytestmark = [pytest.mark.dns, pytest.mark.slow, pytest.mark.limit(600)]
 

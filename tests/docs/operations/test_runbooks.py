@@ -11,7 +11,7 @@ from textwrap import dedent
 
 import pytest
 
-from tests.docs.hosts import ROOT, Host, three_hosts
+from tests.docs.operations.hosts import ROOT, Host, three_hosts
 from tests.docs.test_walkthrough import SECTION
 
 BLOCK = re.compile(r"^ *```(?:sh|toml)\n(.*?)^ *```", re.MULTILINE | re.DOTALL)
@@ -23,9 +23,9 @@ NOT_RUN = {
     "Get keys back from a backup",
     # It needs systemd and a bucket: see tests/systemd/bucket.py.
     "Save to a bucket each day",
-    # It is for hosts from `coord init`: see tests/integration/test_ca_rotation.py.
+    # It is for hosts from `coord init`: see tests/integration/hosts/test_ca_rotation.py.
     "Replace the CA",
-    # It is for hosts from `coord init`: see tests/integration/test_volume_snapshots.py.
+    # It is for hosts from `coord init`: see tests/integration/hosts/test_volume_snapshots.py.
     "Go back to snapshots of volumes",
     # See test_members.py and test_renumber.py.
     "Add a member",

@@ -23,7 +23,7 @@ from coord.cli.flags import parse
 from coord.cli.global_flags import GLOBAL_FLAGS
 from tests.cli import runners
 
-ROOT = Path(__file__).parents[2]
+ROOT = Path(__file__).parents[3]
 PATH = f"{Path(sys.executable).parent}:{os.environ['PATH']}:/usr/sbin"
 WAIT_S = 60
 

@@ -23,7 +23,7 @@ from tests.docs.test_walkthrough import BLOCK
 from tests.integration.test_init_and_join import WAIT_S, Host
 
 pytestmark = pytest.mark.slow
-PAGE = (Path(__file__).parents[2] / "docs" / "teams.md").read_text(encoding="utf-8")
+PAGE = (Path(__file__).parents[3] / "docs" / "teams.md").read_text(encoding="utf-8")
 QUOTAS, LIMITS, STOPS = BLOCK.findall(PAGE)
 
 

@@ -10,7 +10,7 @@ from xml.etree import ElementTree as ET
 
 import pytest
 
-from tests.docs.test_pages import PAGES, ROOT
+from tests.docs.pages.test_pages import PAGES, ROOT
 
 DIAGRAMS = sorted(ROOT.glob("docs/diagrams/*.svg"))
 ARCHITECTURE = (ROOT / "docs/architecture.md").read_text(encoding="utf-8")

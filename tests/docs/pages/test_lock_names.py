@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from pathlib import Path
 
-ROOT = Path(__file__).parents[2]
+ROOT = Path(__file__).parents[3]
 LOCK = re.compile(r"""(?:lock|lead|elected|semaphore)\(f?b?["']([^"']+)["']|coord (?:lock|elect) ([\w/-]+)""")
 PUT = re.compile(r"""(?:put|update|increment)\(f?b?["']([^"']+)["']|\bput ([\w/-]+)""", re.IGNORECASE)
 

@@ -13,7 +13,7 @@ from coord.config import OPTIONS, ServeConfig, load
 from coord.protocol.peer.release import known_by
 from docs.make import PAGES as MADE
 
-ROOT = Path(__file__).parents[2]
+ROOT = Path(__file__).parents[3]
 PAGES = sorted([*ROOT.glob("*.md"), *ROOT.glob("bench/*.md"), *ROOT.glob("docs/**/*.md")])
 SOURCES = [
     str(path) for top in ("src", "tests", "simulators", "bench", "docs", "scripts") for path in (ROOT / top).rglob("*")

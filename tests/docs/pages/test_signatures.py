@@ -46,7 +46,7 @@ def test_only_json_values_are_typed_any() -> None:
 
 
 def test_the_reference_names_no_module_that_users_cannot_import() -> None:
-    page = (Path(__file__).parents[2] / "docs/reference/python.md").read_text(encoding="utf-8")
+    page = (Path(__file__).parents[3] / "docs/reference/python.md").read_text(encoding="utf-8")
     modules = set(re.findall(r"(?:: |-> |\[|\| )([a-z_]+)\.[A-Z]\w+", page))
     assert modules <= {"coord", "ssl", "threading", "trio"}
 

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from .test_examples import ROOT, examples
+from tests.docs.test_examples import ROOT, examples
 
 WAIT_S = 300
 PAGES = sorted(

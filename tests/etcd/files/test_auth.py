@@ -28,7 +28,7 @@ from simulators.fuzz.etcd_files import try_permissions
 from tests.clients.etcd import etcd_node
 from tests.clients.run_etcd_files import founded, place, started
 from tests.integration.cluster import NodeProcess
-from tests.integration.mirrors import Side, sides
+from tests.integration.copying.mirrors import Side, sides
 
 from .files import opened
 from .test_round_trips import etcd_file, refused

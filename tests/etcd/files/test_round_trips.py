@@ -25,7 +25,7 @@ from coord.store.offline.restore import restore
 from tests.clients.etcd import etcd_node
 from tests.clients.run_etcd_files import founded, place, started
 from tests.etcd.files.files import RELEASES, contents, made, opened, real, written
-from tests.integration.mirrors import Side, text
+from tests.integration.copying.mirrors import Side, text
 from tests.store.offline.test_restore import FOUNDERS, make_snapshot, random64
 from tests.store.offline.test_restore import opened as opened_directory
 

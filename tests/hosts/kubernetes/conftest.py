@@ -9,7 +9,7 @@ from tests.hosts.kubernetes.fakes import RELEASE, FakeApi, FakeCluster
 
 
 class Site:
-    """A release whose teams only have `problems`. `tests/integration/test_pod.py` has real teams."""
+    """A release whose teams only have `problems`. `tests/integration/hosts/test_pod.py` has real teams."""
 
     def __init__(self, work: Path) -> None:
         self.work = work

@@ -1,4 +1,7 @@
-"""What the chart's Jobs create, change, wait for and refuse. `tests/integration/test_pod.py` has a real member."""
+"""What the chart's Jobs create, change, wait for and refuse.
+
+`tests/integration/hosts/test_pod.py` has a real member.
+"""
 
 import math
 from contextlib import nullcontext

@@ -13,10 +13,9 @@ import pytest
 import coord
 from bench.launcher import until
 from coord.limits import ARCHIVE_INTERVAL_S
-
-from .conftest import MakeCluster
-from .processes import ProcessCluster
-from .test_restored import run
+from tests.integration.backups.test_restored import run
+from tests.integration.conftest import MakeCluster
+from tests.integration.processes import ProcessCluster
 
 pytestmark = pytest.mark.slow
 

@@ -15,9 +15,8 @@ import pytest
 
 import coord
 from coord.limits import MIB
-
-from .cluster import NodeProcess
-from .processes import ProcessCluster
+from tests.integration.cluster import NodeProcess
+from tests.integration.processes import ProcessCluster
 
 pytestmark = pytest.mark.slow
 

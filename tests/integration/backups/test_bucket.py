@@ -23,8 +23,8 @@ import pytest
 from obstore.store import S3Store
 
 import coord
+from bench.harness.seaweedfs import BUCKET, SECRET, store_at, variables
 from bench.launcher import Server, free_port, until
-from bench.seaweedfs import BUCKET, SECRET, store_at, variables
 from coord.cli.commands.backups.snapshot.bucket import Stored
 from coord.command_base.errors import CommandError
 from coord.copying.bucket.names import backups_among, name_for
@@ -35,11 +35,10 @@ from tests.backup_unit import command_of_unit
 from tests.cli.runners import run_here
 from tests.docs.test_examples import examples
 from tests.etcd.files.files import real
-
-from .object_storage import object_storage, unfinished_uploads
-from .processes import ProcessCluster
-from .test_init_and_join import WAIT_S, Host, hosts  # noqa: F401
-from .test_monitoring import total
+from tests.integration.monitoring.test_monitoring import total
+from tests.integration.object_storage import object_storage, unfinished_uploads
+from tests.integration.processes import ProcessCluster
+from tests.integration.test_init_and_join import WAIT_S, Host, hosts  # noqa: F401
 
 pytestmark = pytest.mark.slow
 

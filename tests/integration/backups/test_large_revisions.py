@@ -15,9 +15,8 @@ from coord.disk import ReadOnlyDisk
 from coord.mvcc.records import decode_record
 from coord.protocol.features import OLDEST
 from coord.store.offline.reader import open_member
+from tests.integration.etcd.test_etcd_runbooks import posted
 from tests.store.offline.test_restore import make_snapshot
-
-from .test_etcd_runbooks import posted
 
 
 @pytest.fixture

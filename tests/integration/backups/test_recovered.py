@@ -13,12 +13,11 @@ from bench.launcher import until
 from coord.disk import RealDisk
 from coord.mvcc.revisions.restore import JUMP
 from coord.store.offline.reader import open_member
-
-from .cluster import NodeProcess
-from .conftest import MakeCluster
-from .processes import ProcessCluster
-from .releases import TODAY, Release
-from .test_restored import add_user, run
+from tests.integration.backups.test_restored import add_user, run
+from tests.integration.cluster import NodeProcess
+from tests.integration.conftest import MakeCluster
+from tests.integration.processes import ProcessCluster
+from tests.integration.releases import TODAY, Release
 
 pytestmark = pytest.mark.slow
 

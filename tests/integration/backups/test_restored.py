@@ -16,8 +16,7 @@ from coord.cli.main import main
 from coord.errors import Compacted, FenceLost
 from coord.mvcc.revisions.restore import JUMP
 from coord.protocol.features import NEWEST
-
-from .processes import ProcessCluster
+from tests.integration.processes import ProcessCluster
 
 pytestmark = pytest.mark.slow
 

@@ -11,8 +11,7 @@ import pytest
 import coord
 from bench.launcher import until
 from coord.errors import Compacted
-
-from .processes import ProcessCluster
+from tests.integration.processes import ProcessCluster
 
 pytestmark = pytest.mark.slow
 

@@ -16,8 +16,7 @@ from attrs import frozen
 
 from bench.launcher import until
 from tests.clients.etcd import EtcdCluster
-
-from .processes import ProcessCluster
+from tests.integration.processes import ProcessCluster
 
 TIMEOUT_S = 60.0
 

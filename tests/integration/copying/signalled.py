@@ -1,8 +1,8 @@
 """Runs `coord` with its arguments, and sends itself a signal before one of the writes of an import.
 
-python -m tests.integration.signalled KILL 3 import …         before the third write
-python -m tests.integration.signalled STOP commit import …    before the first commit of stored parts
-python -m tests.integration.signalled STOP wait import …      right after it
+python -m tests.integration.copying.signalled KILL 3 import …         before the third write
+python -m tests.integration.copying.signalled STOP commit import …    before the first commit of stored parts
+python -m tests.integration.copying.signalled STOP wait import …      right after it
 """
 
 from __future__ import annotations

@@ -24,10 +24,9 @@ from coord.etcd.encoding.protobuf import write
 from coord.protocol.features import NEWEST, RELEASES
 from tests.etcd.files.files import real, written
 from tests.etcd.files.test_round_trips import etcd_file
-
-from .cluster import NodeProcess
-from .releases import TODAY
-from .test_old_data import start_earlier
+from tests.integration.cluster import NodeProcess
+from tests.integration.releases import TODAY
+from tests.integration.upgrades.test_old_data import start_earlier
 
 pytestmark = pytest.mark.slow
 

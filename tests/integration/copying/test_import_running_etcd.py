@@ -21,12 +21,11 @@ from coord.copying.importer import batch
 from coord.copying.mirror.checkpoint import Checkpoint
 from coord.errors import NotFound, PermissionDenied
 from tests.cli.runners import clean_environ, run_here
-
-from .mirrors import TIMEOUT_S, Side, interval, mirror, sides, text, wait_equal
+from tests.integration.copying.mirrors import TIMEOUT_S, Side, interval, mirror, sides, text, wait_equal
 
 pytestmark = pytest.mark.slow
 
-ROOT = Path(__file__).parents[2]
+ROOT = Path(__file__).parents[3]
 
 
 def fill(etcd: Side) -> list[int]:
@@ -104,7 +103,7 @@ def importing(etcd: Side, ours: Side, *flags: str) -> list[str]:
 
 @contextmanager
 def signalled(name: str, moment: object, words: list[str]) -> Iterator[subprocess.Popen[bytes]]:
-    command = [sys.executable, "-m", "tests.integration.signalled", name, str(moment), *words]
+    command = [sys.executable, "-m", "tests.integration.copying.signalled", name, str(moment), *words]
     with subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE, cwd=ROOT) as process:
         # Then no read of its output waits forever.
         watchdog = threading.Timer(2 * TIMEOUT_S, process.kill)

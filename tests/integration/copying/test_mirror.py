@@ -13,9 +13,8 @@ import pytest
 
 from bench.launcher import until
 from coord.copying.mirror.checkpoint import Checkpoint
-
-from .mirrors import TIMEOUT_S, Two, emptied, mirror, run, sides, text, wait_equal
-from .processes import ProcessCluster
+from tests.integration.copying.mirrors import TIMEOUT_S, Two, emptied, mirror, run, sides, text, wait_equal
+from tests.integration.processes import ProcessCluster
 
 pytestmark = pytest.mark.slow
 

@@ -23,8 +23,7 @@ from coord.copying.mirror.json_client import Cluster, Json, MirrorError
 from coord.copying.mirror.key_filter import KeyMapping
 from coord.copying.mirror.preflight import starting_checkpoint
 from coord.errors import ResourceExhausted
-
-from .mirrors import TIMEOUT_S, Two, emptied, interval, mirror, sides, text, wait_equal
+from tests.integration.copying.mirrors import TIMEOUT_S, Two, emptied, interval, mirror, sides, text, wait_equal
 
 pytestmark = pytest.mark.slow
 

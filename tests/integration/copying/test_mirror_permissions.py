@@ -11,10 +11,9 @@ import pytest
 import coord
 from bench.launcher import free_port, until
 from tests.cli.runners import clean_environ, run_here
-
-from .cluster import NodeProcess
-from .mirrors import TIMEOUT_S
-from .test_tls import Files
+from tests.integration.cluster import NodeProcess
+from tests.integration.copying.mirrors import TIMEOUT_S
+from tests.integration.security.test_tls import Files
 
 pytestmark = pytest.mark.slow
 

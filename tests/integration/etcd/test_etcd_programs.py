@@ -9,14 +9,13 @@ from pathlib import Path
 import pytest
 
 from tests.clients.tools import run_through_failovers
-
-from .cluster import NodeProcess
-from .processes import ProcessCluster
-from .secured import SecuredCluster
+from tests.integration.cluster import NodeProcess
+from tests.integration.processes import ProcessCluster
+from tests.integration.secured import SecuredCluster
 
 pytestmark = pytest.mark.slow
 
-PROGRAMS = Path(__file__).parent.parent / "clients"
+PROGRAMS = Path(__file__).parents[2] / "clients"
 TIMEOUT_S = 300
 
 

@@ -39,8 +39,7 @@ from coord.store.offline.reader import open_member
 from coord.transport.listener import listen_unix
 from coord.transport.tls.revocation import read_trust, revoked_serials
 from tests.etcd.files.files import real
-
-from .certificates import Files
+from tests.integration.certificates import Files
 
 ETCD = (sys.executable, "-m", "coord", "etcd")
 READY = "ready to serve client requests"

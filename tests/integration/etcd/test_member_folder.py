@@ -21,9 +21,8 @@ from coord.store.data_directory import open_data_directory, write_lineage
 from coord.store.lineage import Lineage
 from coord.store.member_folder import data_path, make_member_folder, move_restored
 from coord.store.offline.reader import open_member
+from tests.integration.etcd.test_etcd_runbooks import ETCD, URLS, config_of, members_in, prepared, restored
 from tests.store.offline.test_restore import make_snapshot
-
-from .test_etcd_runbooks import ETCD, URLS, config_of, members_in, prepared, restored
 
 
 def move_to_top(path: Path) -> None:

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from .releases import Release
+from tests.integration.releases import Release
 
 pytestmark = pytest.mark.nightly
 PRELUDE = f"""

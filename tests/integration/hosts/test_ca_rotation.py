@@ -17,9 +17,8 @@ from bench.launcher import until
 from coord.cli.main import main
 from coord.client.connection.profile import read_profile
 from coord.errors import ConnectionFailed
-
-from .test_init_and_join import WAIT_S, Capture, Host, hosts  # noqa: F401
-from .test_registered_keys import certificate, put
+from tests.integration.hosts.test_registered_keys import certificate, put
+from tests.integration.test_init_and_join import WAIT_S, Capture, Host, hosts  # noqa: F401
 
 pytestmark = pytest.mark.slow
 OLD_CA = """

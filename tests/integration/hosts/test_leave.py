@@ -17,8 +17,7 @@ from bench.launcher import until
 from coord.cli.main import main
 from coord.client.sync.client import BlockingClient
 from coord.errors import OutcomeUnknown
-
-from .test_init_and_join import WAIT_S, Capture, Host, hosts  # noqa: F401
+from tests.integration.test_init_and_join import WAIT_S, Capture, Host, hosts  # noqa: F401
 
 pytestmark = pytest.mark.slow
 

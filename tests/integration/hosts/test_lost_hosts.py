@@ -17,10 +17,9 @@ from coord.client.connection.profile import read_profile
 from coord.errors import ApiError, ConnectionFailed, DeadlineExceeded, OutcomeUnknown, Unavailable
 from coord.protocol.access.invites import parse_token
 from tests.etcd.files.files import real, written
-
-from .cluster import NodeProcess
-from .releases import EACH_EARLIER, EARLIER, unpack
-from .test_init_and_join import WAIT_S, Capture, Host, hosts  # noqa: F401
+from tests.integration.cluster import NodeProcess
+from tests.integration.releases import EACH_EARLIER, EARLIER, unpack
+from tests.integration.test_init_and_join import WAIT_S, Capture, Host, hosts  # noqa: F401
 
 pytestmark = [pytest.mark.slow, pytest.mark.nightly]
 

@@ -8,8 +8,7 @@ import pytest
 
 import coord
 from bench.launcher import until
-
-from .test_init_and_join import WAIT_S, Host, hosts  # noqa: F401
+from tests.integration.test_init_and_join import WAIT_S, Host, hosts  # noqa: F401
 
 pytestmark = pytest.mark.slow
 PROGRAM = """

@@ -19,8 +19,7 @@ from coord.hosts.kubernetes.release import Release
 from tests.cli.runners import clean_environ, run_here
 from tests.hosts.kubernetes.fakes import FakeApi
 from tests.hosts.kubernetes.test_ca import new
-
-from .cluster import NodeProcess
+from tests.integration.cluster import NodeProcess
 
 pytestmark = pytest.mark.slow
 SHOP = {"shop": {"namespace": "shop/"}}

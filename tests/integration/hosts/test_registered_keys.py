@@ -18,10 +18,9 @@ from coord.config import Url
 from coord.errors import ConnectionFailed
 from coord.hosts.setup import exchange
 from coord.transport.tls.context import Tls
-
-from .releases import FOURTH, unpack
-from .test_init_and_join import WAIT_S, Capture, Host, hosts  # noqa: F401
-from .test_way_back import form
+from tests.integration.releases import FOURTH, unpack
+from tests.integration.test_init_and_join import WAIT_S, Capture, Host, hosts  # noqa: F401
+from tests.integration.upgrades.test_way_back import form
 
 pytestmark = pytest.mark.slow
 

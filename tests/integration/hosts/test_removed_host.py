@@ -35,11 +35,10 @@ from coord.protocol.peer.release import OWN
 from coord.store.data_directory import read_data_directory
 from coord.transport.tls.context import Tls
 from coord.transport.websocket.exchange import exchange
+from tests.integration.hosts.test_ca_rotation import join, running
+from tests.integration.hosts.test_removed_logins import accepts, post
+from tests.integration.test_init_and_join import WAIT_S, Capture, Host, hosts  # noqa: F401
 from tests.node.peer_rig import ask
-
-from .test_ca_rotation import join, running
-from .test_init_and_join import WAIT_S, Capture, Host, hosts  # noqa: F401
-from .test_removed_logins import accepts, post
 
 pytestmark = [pytest.mark.slow, pytest.mark.nightly]
 

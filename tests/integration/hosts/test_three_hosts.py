@@ -1,4 +1,7 @@
-"""The documented configurations for three hosts. `tests/docs/test_runbooks.py` starts a cluster with them."""
+"""The documented configurations for three hosts.
+
+`tests/docs/operations/test_runbooks.py` starts a cluster with them.
+"""
 
 from __future__ import annotations
 
@@ -9,7 +12,7 @@ import pytest
 
 from coord.config import load
 
-CONFIGS = Path(__file__).parents[2] / "configs" / "three-hosts"
+CONFIGS = Path(__file__).parents[3] / "configs" / "three-hosts"
 NAMES = ("n1", "n2", "n3")
 
 

@@ -14,11 +14,10 @@ import pytest
 import coord
 from coord.cli.main import main
 from coord.errors import Compacted, RunFailed
-
-from .cluster import NodeProcess
-from .test_identity import roll_back
-from .test_init_and_join import WAIT_S, Capture, Host, hosts  # noqa: F401
-from .test_lost_hosts import put
+from tests.integration.cluster import NodeProcess
+from tests.integration.hosts.test_lost_hosts import put
+from tests.integration.nodes.test_identity import roll_back
+from tests.integration.test_init_and_join import WAIT_S, Capture, Host, hosts  # noqa: F401
 
 pytestmark = pytest.mark.slow
 

@@ -24,13 +24,12 @@ from bench.launcher import until
 from coord.cli.main import main
 from coord.errors import CoordError
 from coord.explain.event import show_time
-
-from .certificates import Files
-from .cluster import NodeProcess
-from .conftest import MakeCluster
-from .faults import SILENT
-from .processes import ProcessCluster
-from .test_identity import back_up, roll_back
+from tests.integration.certificates import Files
+from tests.integration.cluster import NodeProcess
+from tests.integration.conftest import MakeCluster
+from tests.integration.faults import SILENT
+from tests.integration.nodes.test_identity import back_up, roll_back
+from tests.integration.processes import ProcessCluster
 
 pytestmark = pytest.mark.slow
 
@@ -206,7 +205,7 @@ def test_a_disk_that_was_rolled_back(calm: ProcessCluster, tmp_path: Path) -> No
 
 @pytest.mark.nightly
 def test_a_slow_disk_and_then_a_full_one(node: NodeProcess) -> None:
-    node.wrapper = (sys.executable, str(Path(__file__).with_name("faulty_disk.py")), str(node.directory))
+    node.wrapper = (sys.executable, str(Path(__file__).parents[1] / "faulty_disk.py"), str(node.directory))
     node.start()
     with coord.connect_sync(node.endpoint, timeout=WAIT_S) as client:
         client.put("a", b"1")

@@ -13,11 +13,10 @@ import pytest
 import coord
 from bench.launcher import STOP_TIMEOUT_S, until
 from coord.errors import CoordError
-
-from .cluster import EVENT_TIMEOUT_S, NodeProcess
-from .faults import SILENT
-from .processes import ProcessCluster
-from .test_three_nodes import outgrow_the_log
+from tests.integration.cluster import EVENT_TIMEOUT_S, NodeProcess
+from tests.integration.faults import SILENT
+from tests.integration.nodes.test_three_nodes import outgrow_the_log
+from tests.integration.processes import ProcessCluster
 
 pytestmark = pytest.mark.slow
 

@@ -19,14 +19,13 @@ from bench.launcher import until
 from coord.client.requests import Request, backup_report
 from coord.client.sync import for_commands
 from tests.cli.runners import clean_environ, run_here
-
-from .certificates import Files
-from .cluster import NodeProcess
-from .processes import ProcessCluster
+from tests.integration.certificates import Files
+from tests.integration.cluster import NodeProcess
+from tests.integration.processes import ProcessCluster
 
 pytestmark = pytest.mark.slow
 
-MONITORING = Path(__file__).parents[2] / "configs" / "monitoring"
+MONITORING = Path(__file__).parents[3] / "configs" / "monitoring"
 ALERTS = MONITORING / "alerts.yml"
 TIMEOUT_S = 60
 GRPC = {"grpc_type", "grpc_service", "grpc_method"}

@@ -19,8 +19,7 @@ from bench.launcher import START_TIMEOUT_S, STOP_TIMEOUT_S, free_port
 from coord.codec import encode
 from coord.limits import MIB
 from coord.protocol.features import NEWEST
-
-from .cluster import NodeProcess
+from tests.integration.cluster import NodeProcess
 
 pytestmark = pytest.mark.slow
 

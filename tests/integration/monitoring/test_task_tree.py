@@ -10,13 +10,12 @@ import grpc
 import pytest
 
 from coord import connect_sync
-
-from .cluster import NodeProcess
-from .processes import ProcessCluster, until
+from tests.integration.cluster import NodeProcess
+from tests.integration.processes import ProcessCluster, until
 
 pytestmark = pytest.mark.slow
 
-PICTURE = (Path(__file__).parents[2] / "docs/architecture.md").read_text().split("```")[1].strip()
+PICTURE = (Path(__file__).parents[3] / "docs/architecture.md").read_text().split("```")[1].strip()
 OF_LEADER = {("election", "leader"), ("leader", "lease reaper")}
 
 

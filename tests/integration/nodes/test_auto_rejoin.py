@@ -9,9 +9,8 @@ from pathlib import Path
 import pytest
 
 from bench.launcher import START_TIMEOUT_S, until
-
-from .cluster import NodeProcess
-from .processes import ProcessCluster
+from tests.integration.cluster import NodeProcess
+from tests.integration.processes import ProcessCluster
 
 pytestmark = pytest.mark.slow
 

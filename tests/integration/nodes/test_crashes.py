@@ -13,8 +13,7 @@ import trio
 import coord
 from bench.launcher import STOP_TIMEOUT_S
 from coord.errors import ConnectionFailed, OutcomeUnknown, Unavailable
-
-from .cluster import Load, NodeProcess
+from tests.integration.cluster import Load, NodeProcess
 
 pytestmark = pytest.mark.slow
 

@@ -12,8 +12,7 @@ import pytest
 
 import coord
 from bench.launcher import until
-
-from .processes import ProcessCluster
+from tests.integration.processes import ProcessCluster
 
 pytestmark = pytest.mark.torture
 

@@ -16,10 +16,9 @@ from coord.limits import MIB
 from coord.mvcc.records import decode_record, encode_record
 from coord.store.lmdb.engine import open_engine
 from coord.store.overlay import Segment
-
-from .cluster import NodeProcess
-from .processes import ProcessCluster
-from .test_membership import members, votes
+from tests.integration.cluster import NodeProcess
+from tests.integration.nodes.test_membership import members, votes
+from tests.integration.processes import ProcessCluster
 
 pytestmark = pytest.mark.slow
 

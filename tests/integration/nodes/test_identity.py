@@ -12,10 +12,9 @@ import pytest
 
 import coord
 from bench.launcher import START_TIMEOUT_S, free_port, until
-
-from .cluster import EVENT_TIMEOUT_S, NodeProcess
-from .processes import ProcessCluster
-from .test_process_lifecycle import refusal
+from tests.integration.cluster import EVENT_TIMEOUT_S, NodeProcess
+from tests.integration.monitoring.test_process_lifecycle import refusal
+from tests.integration.processes import ProcessCluster
 
 pytestmark = pytest.mark.slow
 

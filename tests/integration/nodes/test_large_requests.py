@@ -14,8 +14,7 @@ import coord
 from coord.errors import InvalidArgument
 from coord.etcd.encoding.protobuf import write
 from coord.limits import MAX_REQUEST_BYTES_MAX
-
-from .cluster import NodeProcess
+from tests.integration.cluster import NodeProcess
 
 
 @pytest.mark.slow

@@ -8,10 +8,9 @@ import time
 import pytest
 
 from coord.cli.commands.nodes.dev.fault_proxy import LinkFault
-
-from .faults import CUT, HEALTHY, SILENT
-from .processes import ProcessCluster
-from .test_three_nodes import loaded
+from tests.integration.faults import CUT, HEALTHY, SILENT
+from tests.integration.nodes.test_three_nodes import loaded
+from tests.integration.processes import ProcessCluster
 
 pytestmark = pytest.mark.slow
 

@@ -9,9 +9,8 @@ import pytest
 import coord
 from bench.launcher import STOP_TIMEOUT_S, free_port, until
 from coord.protocol.entries import Member
-
-from .load import ClusterLoad
-from .processes import ProcessCluster
+from tests.integration.load import ClusterLoad
+from tests.integration.processes import ProcessCluster
 
 pytestmark = pytest.mark.slow
 

@@ -14,9 +14,8 @@ import pytest
 import coord
 from coord.errors import CoordError
 from coord.limits import FLUSH_DUE_BYTES, WAL_SEGMENT_BYTES
-
-from .cluster import NodeProcess
-from .conftest import MakeCluster
+from tests.integration.cluster import NodeProcess
+from tests.integration.conftest import MakeCluster
 
 pytestmark = pytest.mark.slow
 

@@ -8,11 +8,10 @@ from pathlib import Path
 import pytest
 
 import coord
-
-from .cluster import NodeProcess
-from .conftest import MakeCluster
-from .secured import SecuredCluster
-from .soak.partial_faults import use_faulty_disk
+from tests.integration.cluster import NodeProcess
+from tests.integration.conftest import MakeCluster
+from tests.integration.secured import SecuredCluster
+from tests.integration.soak.partial_faults import use_faulty_disk
 
 pytestmark = pytest.mark.slow
 

@@ -11,10 +11,9 @@ import pytest
 import coord
 from bench.launcher import until
 from coord.limits import LOG_BYTES_IN_MEMORY_MAX, MIB
-
-from .cluster import NodeProcess
-from .load import ClusterLoad
-from .processes import ProcessCluster
+from tests.integration.cluster import NodeProcess
+from tests.integration.load import ClusterLoad
+from tests.integration.processes import ProcessCluster
 
 
 @pytest.fixture

@@ -15,11 +15,11 @@ from pathlib import Path
 
 import pytest
 
-from .cluster import NodeProcess
-from .fault_injector import FaultInjector
-from .load import ClusterLoad
-from .processes import ProcessCluster
-from .soak.run import soak
+from tests.integration.cluster import NodeProcess
+from tests.integration.fault_injector import FaultInjector
+from tests.integration.load import ClusterLoad
+from tests.integration.processes import ProcessCluster
+from tests.integration.soak.run import soak
 
 pytestmark = pytest.mark.torture
 

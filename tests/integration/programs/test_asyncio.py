@@ -9,8 +9,7 @@ import pytest
 import uvloop
 
 import coord
-
-from .processes import ProcessCluster
+from tests.integration.processes import ProcessCluster
 
 pytestmark = pytest.mark.slow
 

@@ -22,9 +22,8 @@ import pytest
 
 import coord
 from bench.launcher import free_port, until
+from tests.integration.secured import SecuredCluster
 from tests.lifecycle.processes import Process
-
-from .secured import SecuredCluster
 
 pytestmark = pytest.mark.slow
 

@@ -1,7 +1,8 @@
 """The blocking client's locks on three real processes, compared with complaints about etcd's Python client.
 
 That client takes one server, puts `/locks/` before every key, and keeps the unique part out of the key. It does not
-define what happens to a keep-alive when a node dies. It also has no types; `tests/docs/test_types.py` covers types.
+define what happens to a keep-alive when a node dies. It also has no types; `tests/docs/pages/test_types.py` covers
+types.
 """
 
 # ruff: noqa: SIM117  # nested blocks show how the locks are nested
@@ -22,8 +23,7 @@ import coord
 from bench.launcher import free_port, until
 from coord.client.sync.client import BlockingClient
 from coord.errors import LockTimeout
-
-from .processes import ProcessCluster
+from tests.integration.processes import ProcessCluster
 
 pytestmark = pytest.mark.slow
 

@@ -13,8 +13,7 @@ import pytest
 
 import coord
 from coord.errors import Unavailable
-
-from .processes import ProcessCluster
+from tests.integration.processes import ProcessCluster
 
 pytestmark = pytest.mark.slow
 

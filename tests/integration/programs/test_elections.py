@@ -14,8 +14,7 @@ import pytest
 import trio
 
 import coord
-
-from .processes import ProcessCluster
+from tests.integration.processes import ProcessCluster
 
 pytestmark = pytest.mark.slow
 

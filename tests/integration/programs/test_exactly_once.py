@@ -27,8 +27,7 @@ from coord.errors import ApiError, CoordError, OutcomeUnknown, SequenceClosed, U
 from coord.limits import CLIENT_RECORDS_MAX
 from coord.protocol import client_protocol as protocol
 from coord.protocol.ops import SUBPROTOCOL, Op
-
-from .processes import ProcessCluster
+from tests.integration.processes import ProcessCluster
 
 pytestmark = pytest.mark.slow
 

@@ -1,8 +1,8 @@
 """The first programs that people write: a lock around some work, and what they miss in etcd's client for Python.
 
 They complain that it takes only one server, and that they cannot choose the prefix. Its keys have no unique suffix, so
-waiting clients are not visible. It hardly supports keep-alives, and it has no types; `tests/docs/test_types.py` covers
-types.
+waiting clients are not visible. It hardly supports keep-alives, and it has no types; `tests/docs/pages/test_types.py`
+covers types.
 """
 
 from __future__ import annotations
@@ -13,8 +13,7 @@ from random import Random
 import pytest
 
 import coord
-
-from .processes import ProcessCluster
+from tests.integration.processes import ProcessCluster
 
 pytestmark = pytest.mark.slow
 

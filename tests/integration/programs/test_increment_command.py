@@ -10,9 +10,8 @@ from attrs import define, field
 
 import coord
 from tests.cli.runners import clean_environ
-
-from .processes import ProcessCluster
-from .test_exactly_once import TIMEOUT_S, ReplyDropper
+from tests.integration.processes import ProcessCluster
+from tests.integration.programs.test_exactly_once import TIMEOUT_S, ReplyDropper
 
 pytestmark = pytest.mark.slow
 

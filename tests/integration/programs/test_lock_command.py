@@ -22,8 +22,7 @@ import coord
 from bench.launcher import until
 from coord.client.sync.client import BlockingClient
 from tests.cli.runners import clean_environ, run_here
-
-from .cluster import NodeProcess
+from tests.integration.cluster import NodeProcess
 
 pytestmark = pytest.mark.slow
 

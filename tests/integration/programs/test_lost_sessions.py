@@ -18,9 +18,8 @@ from coord.errors import InvalidArgument
 from coord.etcd.encoding.protobuf import write
 from coord.protocol.ops import Method
 from tests.cli.runners import clean_environ
-
-from .cluster import NodeProcess
-from .conftest import MakeCluster
+from tests.integration.cluster import NodeProcess
+from tests.integration.conftest import MakeCluster
 
 pytestmark = pytest.mark.slow
 

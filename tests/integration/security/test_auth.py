@@ -24,9 +24,8 @@ from coord.errors import ApiError, InvalidArgument, PermissionDenied, PutsFailed
 from coord.etcd.encoding.protobuf import read, write
 from coord.protocol.access.passwords import RESET_FILE
 from tests.cli.runners import clean_environ, run_here
-
-from .certificates import Files
-from .cluster import NodeProcess
+from tests.integration.certificates import Files
+from tests.integration.cluster import NodeProcess
 
 pytestmark = pytest.mark.slow
 

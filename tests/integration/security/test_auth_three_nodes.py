@@ -10,10 +10,9 @@ import pytest
 
 import coord
 from coord.errors import Unauthenticated
-
-from .conftest import clusters
-from .processes import ProcessCluster
-from .test_auth import call, run
+from tests.integration.conftest import clusters
+from tests.integration.processes import ProcessCluster
+from tests.integration.security.test_auth import call, run
 
 pytestmark = pytest.mark.slow
 

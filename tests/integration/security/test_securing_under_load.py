@@ -21,11 +21,10 @@ from attrs import define, field
 
 import coord
 from bench.launcher import until
-
-from .certificates import Files
-from .conftest import MakeCluster
-from .processes import ProcessCluster
-from .test_auth import call, run
+from tests.integration.certificates import Files
+from tests.integration.conftest import MakeCluster
+from tests.integration.processes import ProcessCluster
+from tests.integration.security.test_auth import call, run
 
 pytestmark = pytest.mark.slow
 

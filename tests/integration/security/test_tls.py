@@ -35,13 +35,12 @@ from coord.protocol.peer.release import OWN
 from coord.server.tls.monitor import REVOKED
 from coord.transport.link import LinkFailed
 from coord.transport.tls.certificate import read_certificate
+from tests.integration.certificates import Files
+from tests.integration.cluster import NodeProcess
+from tests.integration.conftest import MakeCluster
+from tests.integration.processes import ProcessCluster
+from tests.integration.releases import TODAY, Release
 from tests.transport.helpers import open_link
-
-from .certificates import Files
-from .cluster import NodeProcess
-from .conftest import MakeCluster
-from .processes import ProcessCluster
-from .releases import TODAY, Release
 
 pytestmark = pytest.mark.slow
 

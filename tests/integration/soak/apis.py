@@ -27,7 +27,7 @@ from coord.etcd.encoding.schema import ENUMS, MESSAGES
 from coord.etcd.json_paths import PATHS
 from coord.protocol.ops import Method, Op
 from coord.testing.checks.history import WatchEvents, WatchProgress, WatchRecord
-from simulators.nodes.etcd_connection import CALLS, CODES, request_of, result_of, watch_items_of
+from simulators.nodes.workloads.etcd_connection import CALLS, CODES, request_of, result_of, watch_items_of
 from tests.integration.processes import ProcessCluster
 
 TIMEOUT_S = 3.0

@@ -8,9 +8,8 @@ import time
 import pytest
 
 import coord
-
-from .cluster import NodeProcess
-from .releases import TODAY, Release
+from tests.integration.cluster import NodeProcess
+from tests.integration.releases import TODAY, Release
 
 pytestmark = pytest.mark.slow
 

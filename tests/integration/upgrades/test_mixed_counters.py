@@ -9,9 +9,8 @@ import coord
 from bench.launcher import until
 from coord.client.updates.increments import IncrementState
 from tests.cli.runners import clean_environ, run_here
-
-from .releases import TODAY
-from .test_upgrade import replace
+from tests.integration.releases import TODAY
+from tests.integration.upgrades.test_upgrade import replace
 
 pytestmark = [pytest.mark.slow, pytest.mark.nightly]
 PROGRAM = Path(__file__).with_name("counter_program.py")

@@ -6,12 +6,11 @@ import pytest
 
 import coord
 from bench.launcher import until
-
-from .conftest import MakeCluster
-from .processes import ProcessCluster
-from .releases import TODAY, Release
-from .test_membership import CHANGE_TIMEOUT_S, members, votes
-from .test_three_nodes import outgrow_the_log
+from tests.integration.conftest import MakeCluster
+from tests.integration.nodes.test_membership import CHANGE_TIMEOUT_S, members, votes
+from tests.integration.nodes.test_three_nodes import outgrow_the_log
+from tests.integration.processes import ProcessCluster
+from tests.integration.releases import TODAY, Release
 
 pytestmark = pytest.mark.slow
 

@@ -9,8 +9,7 @@ from contextlib import ExitStack
 import pytest
 
 from bench.launcher import until
-
-from .releases import TODAY
+from tests.integration.releases import TODAY
 
 pytestmark = pytest.mark.slow
 TIMEOUT_S = 60.0

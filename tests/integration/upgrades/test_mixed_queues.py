@@ -7,8 +7,7 @@ import pytest
 
 import coord
 from bench.launcher import until
-
-from .releases import TODAY
+from tests.integration.releases import TODAY
 
 pytestmark = pytest.mark.slow
 PROGRAM = Path(__file__).with_name("queue_program.py")

@@ -10,9 +10,8 @@ import pytest
 import coord
 from bench.launcher import until
 from tests.dates import distant_month
-
-from .releases import TODAY
-from .worker_program import SHARDS
+from tests.integration.releases import TODAY
+from tests.integration.upgrades.worker_program import SHARDS
 
 pytestmark = pytest.mark.slow
 PROGRAM = Path(__file__).with_name("worker_program.py")

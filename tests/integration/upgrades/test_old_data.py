@@ -16,14 +16,13 @@ from coord.errors import ConnectionFailed
 from coord.limits import ARCHIVE_INTERVAL_S
 from coord.protocol.features import NEWEST
 from coord.protocol.peer.release import known_by
-from tests.docs.test_runbooks import Page
-
-from .cluster import NodeProcess
-from .releases import EACH_EARLIER, EARLIER, TODAY, Release, unpack
-from .test_init_and_join import WAIT_S, Host, hosts  # noqa: F401
-from .test_leave import application, leave, secrets_of
-from .test_registered_keys import certificate, put
-from .test_way_back import form, serve
+from tests.docs.operations.test_runbooks import Page
+from tests.integration.cluster import NodeProcess
+from tests.integration.hosts.test_leave import application, leave, secrets_of
+from tests.integration.hosts.test_registered_keys import certificate, put
+from tests.integration.releases import EACH_EARLIER, EARLIER, TODAY, Release, unpack
+from tests.integration.test_init_and_join import WAIT_S, Host, hosts  # noqa: F401
+from tests.integration.upgrades.test_way_back import form, serve
 
 pytestmark = pytest.mark.slow
 PROGRAM = Path(__file__).with_name("data_program.py")

@@ -11,12 +11,11 @@ from bench.launcher import until
 from coord.protocol.features import NEWEST, RELEASES
 from coord.protocol.peer.release import known_by
 from tests.cli.runners import clean_environ, run_here
-
-from .cluster import NodeProcess
-from .conftest import MakeCluster
-from .processes import LEADER_TIMEOUT_S, ProcessCluster
-from .releases import TODAY, Release
-from .test_old_data import read, restorable, restore, write
+from tests.integration.cluster import NodeProcess
+from tests.integration.conftest import MakeCluster
+from tests.integration.processes import LEADER_TIMEOUT_S, ProcessCluster
+from tests.integration.releases import TODAY, Release
+from tests.integration.upgrades.test_old_data import read, restorable, restore, write
 
 pytestmark = pytest.mark.slow
 

@@ -11,10 +11,9 @@ from bench.launcher import until
 from coord import __version__
 from coord.config import OPTIONS, Url
 from coord.hosts.setup.layout import Layout, render_settings
-from tests.docs.hosts import ROOT
-
-from .releases import TODAY, Release
-from .test_init_and_join import WAIT_S, Host, hosts  # noqa: F401
+from tests.docs.operations.hosts import ROOT
+from tests.integration.releases import TODAY, Release
+from tests.integration.test_init_and_join import WAIT_S, Host, hosts  # noqa: F401
 
 pytestmark = pytest.mark.slow
 THIS_RELEASE = __version__.rpartition(".")[0]

@@ -10,7 +10,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
 
-from bench.seaweedfs import BUCKET, SECRET, variables
+from bench.harness.seaweedfs import BUCKET, SECRET, variables
 from tests.clients.tools import started
 from tests.integration.object_storage import object_storage
 from tests.kubernetes import argo, manual, pods, relay, release

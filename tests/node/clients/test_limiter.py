@@ -27,9 +27,9 @@ from coord.testing.cluster import Cluster, open_cluster
 from coord.testing.sim.network import HTTP2
 from coord.testing.sim.node import SimClient, client_url
 from coord.transport.link import CLIENT_PING_TIMEOUTS
-from simulators.nodes.auth import _hashed
-from simulators.nodes.etcd_connection import EtcdConnection
-from simulators.nodes.grpc import Channel
+from simulators.nodes.workloads.auth import _hashed
+from simulators.nodes.workloads.etcd_connection import EtcdConnection
+from simulators.nodes.workloads.grpc import Channel
 
 PUT = int(Op.PUT)
 DELETE = int(Op.DELETE_RANGE)

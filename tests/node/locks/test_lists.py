@@ -15,7 +15,7 @@ from coord.client.client import Client
 from coord.errors import FenceLost, LockTimeout
 from coord.node.leases import expiries
 from coord.testing.cluster import Cluster, open_cluster
-from simulators.nodes.versions import set_old_version
+from simulators.nodes.upgrades.versions import set_old_version
 
 pytestmark = pytest.mark.slow
 

@@ -9,7 +9,7 @@ from coord.errors import ResourceExhausted
 from coord.limits import KIB
 from coord.testing.cluster import open_cluster
 from coord.testing.deterministic import run_seeded
-from simulators.nodes.versions import set_old_version
+from simulators.nodes.upgrades.versions import set_old_version
 from tests.node.cluster_rig import until
 
 QUOTA = 400 * KIB

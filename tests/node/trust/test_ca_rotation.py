@@ -21,7 +21,7 @@ from coord.protocol.access.ca_state import CaState, Phase, parse_ca_state
 from coord.protocol.ops import Method
 from coord.protocol.peer.messages import Call
 from coord.testing.sim.node import peer_url
-from simulators.nodes.rotations import Cas, first_state
+from simulators.nodes.hosts.rotations import Cas, first_state
 from tests.node.cluster_rig import NAMES, ClusterRig, play_on_cluster, until
 
 pytestmark = pytest.mark.slow

@@ -8,7 +8,7 @@ import trio
 from coord.errors import Unimplemented
 from coord.protocol.features import ADDS
 from coord.protocol.ops import Method, Op
-from simulators.nodes.versions import propose_old_version, set_old_version
+from simulators.nodes.upgrades.versions import propose_old_version, set_old_version
 from tests.mvcc.writes.test_adds import TOO_EARLY, add, nested
 from tests.node.cluster_rig import ClusterRig, play_on_cluster, until
 

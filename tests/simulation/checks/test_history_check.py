@@ -14,7 +14,7 @@ from coord.protocol.ops import Op
 from coord.testing.checks.history import Kind, Operation, Outcome
 from coord.testing.checks.ledger import Ledger, LogDivergence
 from simulators.model.replay import replay
-from tests.simulation.histories import PerfectServer, perfect
+from tests.simulation.checks.histories import PerfectServer, perfect
 
 SEEDS = range(12)
 

@@ -10,7 +10,7 @@ from coord.protocol.ops import Op
 from coord.testing.checks.history import Kind, Operation, Outcome
 from simulators.checks.leases import LeaseDurations, check_durations, check_leases
 from simulators.model.replay import replay
-from tests.simulation.histories import PerfectServer
+from tests.simulation.checks.histories import PerfectServer
 
 LEASE = 0xBEEF
 TTL_S = 10

@@ -10,7 +10,7 @@ import pytest
 from coord.protocol.ops import Op
 from coord.testing.checks.history import Kind, WatchEnd, WatchEvents, WatchProgress, WatchRecord
 from simulators.checks.watches import check_watches
-from tests.simulation.histories import PerfectServer
+from tests.simulation.checks.histories import PerfectServer
 
 
 def scenario(*, asked: int = 1, prev_kv: bool = True) -> tuple[PerfectServer, WatchRecord]:

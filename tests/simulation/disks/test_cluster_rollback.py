@@ -7,7 +7,7 @@ import trio
 
 from coord.protocol.ops import Method
 from coord.testing.sim.node import SimClient
-from simulators.nodes.scenarios import play
+from simulators.nodes.scenarios.safety import play
 from simulators.programs.rollback_scenarios import SCENARIOS
 from tests.long_runs import nightly
 

@@ -9,7 +9,7 @@ from simulators.disks.member import Fault
 from simulators.disks.search import search
 from simulators.nodes.lost_disks import LOSS_SCENARIOS, LOSSES
 from simulators.nodes.plan import Plan
-from simulators.nodes.scenarios import play
+from simulators.nodes.scenarios.safety import play
 from simulators.nodes.sim import run, run_losses
 
 

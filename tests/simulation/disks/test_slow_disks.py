@@ -7,8 +7,8 @@ import pytest
 from coord.errors import DiskError
 from coord.node.storage.recent_max import RecentMax
 from coord.testing.cluster import Cluster
-from simulators.nodes.scenarios import others, play
-from simulators.nodes.slow_disk_scenarios import SLOW_DISK_SCENARIOS, leader_and_locks_stay, slow_down, writing
+from simulators.nodes.scenarios.safety import others, play
+from simulators.nodes.scenarios.slow_disks import SLOW_DISK_SCENARIOS, leader_and_locks_stay, slow_down, writing
 from tests.long_runs import long_run
 
 

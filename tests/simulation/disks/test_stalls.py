@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from simulators.nodes.scenarios import play
-from simulators.nodes.stall_scenarios import STALL_SCENARIOS
+from simulators.nodes.scenarios.safety import play
+from simulators.nodes.scenarios.stalls import STALL_SCENARIOS
 
 pytestmark = pytest.mark.slow
 

@@ -12,7 +12,7 @@ from attrs import define
 from coord.client.client import Client
 from coord.errors import BarrierBroken, CoordError
 from coord.testing import Cluster
-from simulators.nodes.scenarios import play
+from simulators.nodes.scenarios.safety import play
 from tests.simulation.faults import TTL_S, disturb
 
 pytestmark = pytest.mark.slow

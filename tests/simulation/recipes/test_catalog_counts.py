@@ -23,8 +23,8 @@ from coord.mvcc.index.key_index import KeyIndex
 from coord.observe.metrics import Metrics
 from coord.protocol.ops import Method
 from coord.server.monitoring import catalog_gauges, metrics
-from simulators.nodes.scenarios import play
-from tests.simulation.test_jobs import succeed
+from simulators.nodes.scenarios.safety import play
+from tests.simulation.recipes.test_jobs import succeed
 
 
 def test_a_list_takes_a_few_round_trips_however_many_names_it_has():

@@ -15,7 +15,7 @@ from coord.client.client import Client
 from coord.client.recipes.views.observer.state import Owner
 from coord.errors import CoordError, LeadershipLost
 from coord.testing import Cluster
-from simulators.nodes.scenarios import play
+from simulators.nodes.scenarios.safety import play
 from simulators.programs.beliefs import Belief, Observer
 from tests.long_runs import long_run
 from tests.simulation.faults import TTL_S, disturb

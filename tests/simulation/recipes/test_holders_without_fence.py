@@ -6,7 +6,7 @@ import pytest
 
 import coord
 from coord.testing import Cluster
-from simulators.nodes.scenarios import play
+from simulators.nodes.scenarios.safety import play
 from simulators.programs.fence_scenarios import SCENARIOS
 
 pytestmark = pytest.mark.slow

@@ -12,8 +12,8 @@ from coord.client.recipes.workers.once import forgotten, period_marks, steps
 from coord.client.recipes.workers.once.clock_skew import skew_of
 from coord.client.work_keys import records
 from coord.errors import LockTimeout, RunFailed
-from simulators.nodes.scenarios import play
-from tests.simulation.test_jobs import Dates, fail, keys, on_a_node, succeed
+from simulators.nodes.scenarios.safety import play
+from tests.simulation.recipes.test_jobs import Dates, fail, keys, on_a_node, succeed
 
 YEAR_S = 365 * 86400
 

@@ -17,8 +17,8 @@ from coord.client.recipes.runner.aio import run
 from coord.client.recipes.workers.once import steps
 from coord.client.work_keys.job_status import status_of
 from coord.errors import RunFailed
-from simulators.nodes.scenarios import play
-from tests.simulation.test_jobs import Dates, fail
+from simulators.nodes.scenarios.safety import play
+from tests.simulation.recipes.test_jobs import Dates, fail
 
 BERLIN = "CET-1CEST,M3.5.0,M10.5.0/3"
 ATHENS = "XXX-2"

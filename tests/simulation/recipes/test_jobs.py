@@ -17,7 +17,7 @@ from coord.client.recipes.workers.once import steps
 from coord.errors import InvalidArgument, LockLost, OutcomeUnknown, RunFailed
 from coord.protocol.markers import MARKER
 from coord.protocol.ops import Op
-from simulators.nodes.scenarios import play
+from simulators.nodes.scenarios.safety import play
 from simulators.programs.job_sim import COVERAGE_SEEDS, MUST_HAPPEN, run
 from tests.long_runs import long_run
 

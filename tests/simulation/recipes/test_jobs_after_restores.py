@@ -18,9 +18,9 @@ from coord.mvcc.revisions.revision_floor import SHORT
 from coord.store.offline.policy import ETCD_RUNBOOK
 from coord.testing.sim.node import SimClient
 from simulators.nodes.site import BREAK_S, Site
-from simulators.nodes.versions import set_old_version
+from simulators.nodes.upgrades.versions import set_old_version
 from tests.node.successors.test_used_successors import play, recover_behind_a_cut
-from tests.simulation.test_jobs import succeed
+from tests.simulation.recipes.test_jobs import succeed
 
 DAY_S = 86400
 YEAR_S = 365 * DAY_S

@@ -11,7 +11,7 @@ from coord.errors import InvalidArgument, PermissionDenied
 from coord.limits import CLIENT_WINDOW
 from coord.protocol.ops import Method
 from coord.testing import Cluster
-from simulators.nodes.scenarios import play
+from simulators.nodes.scenarios.safety import play
 from simulators.programs.lock_scenarios import LOCK, OPTIONS, SCENARIOS, TTL_S, WAITER, contending
 
 pytestmark = pytest.mark.slow

@@ -9,7 +9,7 @@ import trio
 
 from coord.errors import SessionLost
 from coord.testing import Cluster
-from simulators.nodes.scenarios import play
+from simulators.nodes.scenarios.safety import play
 
 TTL_S = 6
 

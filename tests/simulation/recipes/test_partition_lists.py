@@ -6,7 +6,7 @@ from collections import Counter
 
 import trio
 
-from tests.simulation.test_jobs import keys, on_a_node
+from tests.simulation.recipes.test_jobs import keys, on_a_node
 
 
 class Pool:

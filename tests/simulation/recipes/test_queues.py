@@ -17,8 +17,8 @@ from coord.client.work_keys.queue_keys import due_time_s
 from coord.codec import encode
 from coord.errors import FenceLost, InvalidArgument, LockLost, LockUnreachable, OutcomeUnknown, no_space, too_many_ops
 from coord.protocol.ops import Op
-from simulators.nodes.scenarios import play
-from tests.simulation.test_jobs import on_a_node
+from simulators.nodes.scenarios.safety import play
+from tests.simulation.recipes.test_jobs import on_a_node
 from tests.uninterrupted import uninterrupted
 
 DAY_S = 86_400

@@ -13,7 +13,7 @@ from coord import CoordError, LockLost, OutcomeUnknown
 from coord.client.updates.buckets import key_of
 from coord.client.updates.rates import CLOCK_KEPT_S
 from coord.errors import QuotaExceeded
-from simulators.nodes.scenarios import others, play
+from simulators.nodes.scenarios.safety import others, play
 from tests.client.connection import test_auth_changes
 from tests.client.updates.rig import before_write, gather
 from tests.client.updates.test_rate_limit import KEY, PREFIX, keys, refusal

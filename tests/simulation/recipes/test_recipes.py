@@ -12,7 +12,7 @@ from coord.client.client import Client
 from coord.errors import LockTimeout
 from coord.protocol.markers import MARKER
 from coord.testing import Cluster
-from simulators.nodes.scenarios import play
+from simulators.nodes.scenarios.safety import play
 from simulators.programs.recipe_scenarios import SCENARIOS
 from simulators.programs.recipe_sim import (
     COVERAGE_SEEDS,

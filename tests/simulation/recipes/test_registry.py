@@ -7,7 +7,7 @@ import trio
 
 from coord.client.recipes.views.discovery.aio import Discovery
 from coord.testing import Cluster
-from simulators.nodes.scenarios import play
+from simulators.nodes.scenarios.safety import play
 from tests.simulation.faults import TTL_S
 
 

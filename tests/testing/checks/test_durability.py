@@ -17,7 +17,7 @@ from coord.testing.checks.durability import DurabilityChecker, DurableLog, NotDu
 from coord.testing.cluster import Cluster
 from coord.testing.memory_links import MemoryWire
 from coord.testing.sim.disk import SimDisk
-from simulators.nodes.scenarios import others, play
+from simulators.nodes.scenarios.safety import others, play
 from tests.wal.rig import Rig, random_step
 
 

@@ -17,7 +17,7 @@ from coord.cli.commands.hosts.upgrade.command import check_config_file
 from coord.errors import ApiError, FailedPrecondition, OutcomeUnknown, no_leader
 from coord.protocol.features import NEWEST
 from coord.protocol.ops import Method
-from simulators.nodes.versions import invented_version
+from simulators.nodes.upgrades.versions import invented_version
 from tests.cli.runners import clean_environ, run_here
 from tests.client.fake_node import FakeNode
 from tests.client.threaded_fakes import Listener, listening

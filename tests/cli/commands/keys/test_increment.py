@@ -1,4 +1,4 @@
-"""`coord increment` against a real node. `tests/integration/test_increment_command.py` has the failover."""
+"""`coord increment` against a real node. `tests/integration/programs/test_increment_command.py` has the failover."""
 
 from __future__ import annotations
 

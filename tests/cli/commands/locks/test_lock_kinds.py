@@ -1,4 +1,7 @@
-"""Where `lock`, `once` and `queue work` accept flags. `tests/integration/test_lock_command.py` takes the locks."""
+"""Where `lock`, `once` and `queue work` accept flags.
+
+`tests/integration/programs/test_lock_command.py` takes the locks.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Wrong lines of `coord quota` and `user add --quota`. tests/docs/test_teams.py has right ones."""
+"""Wrong lines of `coord quota` and `user add --quota`. tests/docs/operations/test_teams.py has right ones."""
 
 import pytest
 

@@ -1,4 +1,7 @@
-"""Wrong lines of `coord user limit`, `clients close` and `lease revoke`. tests/docs/test_teams.py has right ones."""
+"""Wrong lines of `coord user limit`, `clients close` and `lease revoke`.
+
+tests/docs/operations/test_teams.py has right ones.
+"""
 
 import pytest
 

@@ -7,7 +7,7 @@ import trio
 
 import coord
 from coord import ConnectionFailed, LockTaken, LockTimeout, LockUnreachable
-from simulators.nodes.scenarios import play
+from simulators.nodes.scenarios.safety import play
 from tests.client.recipes.async_rig import ONE, run_scenario
 from tests.client.recipes.locks.session_pool.test_client_locks import hold
 

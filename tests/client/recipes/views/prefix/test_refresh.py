@@ -12,7 +12,7 @@ from coord.errors import ClientClosed, DeadlineExceeded, PermissionDenied, reque
 from coord.protocol.cluster_ids import restored_id
 from coord.protocol.ops import Method, Op
 from coord.testing.checks.ledger import Ledger
-from simulators.nodes.scenarios import play
+from simulators.nodes.scenarios.safety import play
 from tests.client.recipes.async_rig import ONE, run_scenario
 from tests.client.recipes.blocking_rig import a_client, ended, in_thread, served, wait_until
 from tests.client.recipes.machine_node import MachineNode

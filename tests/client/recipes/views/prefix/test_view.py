@@ -14,7 +14,7 @@ from coord import ViewChange, op
 from coord.client.recipes.views.cache.state import CacheState
 from coord.client.recipes.views.prefix import changes, state
 from coord.errors import ClientClosed
-from simulators.nodes.scenarios import play
+from simulators.nodes.scenarios.safety import play
 from tests.client.recipes.blocking_rig import a_client, ended, in_thread, served, wait_until
 
 

@@ -1,0 +1,28 @@
+"""Runs a program from a subfolder of `bench/` by its name: `python bench/run.py hung_leader [ARGUMENT…]`.
+
+Python puts only a script's own folder on its path, so such a program would not find `harness/` and `loads/` by itself.
+"""
+
+from __future__ import annotations
+
+import runpy
+import sys
+from pathlib import Path
+
+FOLDERS = ("failures", "features", "loads", "protocols", "security")
+
+
+def main() -> None:
+    programs = {
+        path.stem: f"{folder}.{path.stem}"
+        for folder in FOLDERS
+        for path in Path(__file__).with_name(folder).glob("*.py")
+        if '__name__ == "__main__"' in path.read_text(encoding="utf-8")
+    }
+    if len(sys.argv) < 2 or sys.argv[1] not in programs:
+        sys.exit(f"usage: python bench/run.py NAME [ARGUMENT…]\nThe names are {', '.join(sorted(programs))}.")
+    runpy.run_module(programs[sys.argv.pop(1)], run_name="__main__", alter_sys=True)
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,1 @@
+"""The rows of the table of etcd's semantics, by subject. `tests.conformance.table` joins them."""

@@ -1,0 +1,1 @@
+"""The commands of the pages for operators, run against real nodes."""

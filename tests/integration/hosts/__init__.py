@@ -1,0 +1,1 @@
+"""Hosts that are set up, join, move, leave and are lost, also under systemd and Kubernetes."""

@@ -1,0 +1,1 @@
+"""What real nodes tell about themselves: logs, metrics, health and explanations."""

@@ -1,0 +1,1 @@
+"""Programs that use the client and its recipes while real nodes fail."""

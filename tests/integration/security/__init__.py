@@ -1,0 +1,1 @@
+"""Real nodes with TLS, users and permissions."""

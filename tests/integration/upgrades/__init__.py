@@ -1,0 +1,1 @@
+"""Data, members and programs of earlier releases, beside today's."""

@@ -1,0 +1,1 @@
+"""Simulated clusters whose disks are slow, stall, are lost or are rolled back."""

@@ -1,0 +1,1 @@
+"""The client's recipes on simulated clusters: locks, elections, queues, jobs, counters and services."""
