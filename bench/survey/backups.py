@@ -111,7 +111,7 @@ def copies(stage: Stage, n: int) -> None:
 @row(10_000, 100_000, needs=("weed",))
 def bucket(stage: Stage, n: int) -> None:
     """A backup of n keys goes to a bucket and back. The time of the object storage does not count."""
-    import seaweedfs  # it needs a library that other rows do without
+    from harness import seaweedfs  # it needs a library that other rows do without
 
     node = stage.node()
     url = f"s3://{seaweedfs.BUCKET}/coord/"

@@ -17,7 +17,7 @@ Every run has clients that write, read, watch and hold leases (`clients.py`). Ea
   restores a backup, alone or with the archives to their end, a revision or a time, or runs `recover`. The clients run
   on.
 - `releases` (`upgrades/releases.py`): Members start and join with older releases, while the cluster version rises and
-falls.
+  falls.
 - `quotas` (`quotas.py`): Root sets and removes small, nested quotas on the keys of all clients. A count takes many
   steps, and allowances run out.
 - `limits` (`limits.py`): Root changes the limits of users. Deletes overtake delayed puts, and one user tries to end the

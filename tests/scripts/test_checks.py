@@ -273,6 +273,6 @@ def test_the_long_files_of_the_process_tests_begin_first_and_then_those_with_man
     copy_watchdog_files(pytester)
     for name, count in {"few": 1, "many": 2, "upgrade": 1}.items():
         text = f"import pytest\n@pytest.mark.slow\n@pytest.mark.parametrize('_', range({count}))\ndef test(_): pass"
-        pytester.makepyfile(**{f"tests/integration/test_{name}": text})
+        pytester.makepyfile(**{f"tests/integration/upgrades/test_{name}": text})
     run = pytester.runpytest_subprocess("-Wignore", "-v", "-n1", "--dist=loadfile", "--stage=test-processes")
     assert re.findall(r"PASSED \S+test_(\w+)\.py", run.stdout.str()) == ["upgrade", "many", "many", "few"]

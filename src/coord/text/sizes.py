@@ -27,8 +27,8 @@ def size_bytes(text: str) -> int:
     if match is None:
         raise ValueError("a size such as 1572864, 64MiB or 2GiB")
     whole, fraction, unit = match.groups("")
-    scale: int = 10 ** len(fraction)
-    return int(whole + fraction) * _UNITS_BYTES[unit.capitalize()] // scale
+    size: int = int(whole + fraction) * _UNITS_BYTES[unit.capitalize()] // 10 ** len(fraction)
+    return size
 
 
 def size_text(size: int, gap: str = "") -> str:
