@@ -189,6 +189,7 @@ HOMES = {
     "orjson": {"observe", "explain", "etcd", "node", "copying", "cli.commands.monitoring.explain"},
     "pytest": {"testing"},
     "structlog": {"observe"},
+    "tomlkit": {"hosts.profile_edits"},
     "trio": {"transport", "loops", "etcd", "node", "server", "client", "cli", "hosts", "testing"},
     "trio_websocket": {"transport"},
     "websockets": {"transport"},
@@ -324,9 +325,9 @@ def test_every_package_has_its_layer() -> None:
     assert {module.package for module in MODULES} - {"", "__main__"} <= known
 
 
-def test_no_folder_of_the_source_or_of_its_tests_has_too_many_files() -> None:
+def test_no_folder_of_code_has_too_many_files() -> None:
     """A reader can take in a short listing. Give some files that share a subject a folder of their own."""
-    roots = [SOURCE, *(ROOT / "tests" / package for package in set().union(*LAYERS))]
+    roots = [SOURCE, ROOT / "tests", ROOT / "simulators", ROOT / "bench"]
     files = [path for root in roots for path in root.rglob("*") if path.is_file() and path.suffix != ".pyc"]
     sizes = Counter(str(path.parent.relative_to(ROOT)) for path in files)
     assert not {folder: size for folder, size in sizes.items() if size > FOLDER_FILES_MAX}
@@ -562,6 +563,11 @@ def test_cryptography_is_imported_lazily_and_only_by_the_certificate_tools() -> 
     users = {module.name for module in MODULES for _, name in imports(module) if name.startswith("cryptography")}
     assert {name.rpartition(".")[0] for name in users - {"hosts.certs"}} == {"hosts.certs"}
     assert "cryptography" not in loaded_by("import coord.cli.commands.users.cert")
+
+
+@pytest.mark.slow
+def test_tomlkit_is_imported_only_for_an_edit() -> None:
+    assert "tomlkit" not in loaded_by("import coord.hosts.profile_edits")
 
 
 @pytest.mark.slow

@@ -18,7 +18,7 @@ from coord.cli.signals import TTL, Interrupted, interrupted_waiting, interruptib
 from coord.cli.stdio import show_message
 from coord.cli.waiting import holding
 from coord.client.recipes.blocking_work import BlockingRun, BlockingWorkContext
-from coord.client.recipes.jobs.caller import AlreadyDone, caller_of, class_name, job_of
+from coord.client.recipes.jobs.caller import AlreadyDone, Caller, caller_of, class_name, job_of
 from coord.client.recipes.jobs.periods import Every
 from coord.client.recipes.session.sync import BlockingSession
 from coord.client.recipes.work import TimeLimitExceeded, Work
