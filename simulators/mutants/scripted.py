@@ -61,7 +61,7 @@ MUTANTS: Final = (
     _mutant(
         "keep a view that is newer than its cluster",
         "S57",
-        "tests/simulation/test_cluster_rollback.py::test_a_scenario",
+        "tests/simulation/disks/test_cluster_rollback.py::test_a_scenario",
         ("coord.client.recipes.cache.contents", " or rollbacks != self._rollbacks", ""),
     ),
     _mutant(

@@ -10,7 +10,6 @@ from attrs import define
 
 from coord.explain.keys import readable
 from coord.observe.events import CATALOGUE
-from coord.text.durations import span as span  # the rules take all helpers for their wording from this module
 from coord.text.printable import printable
 from coord.types import host_of
 

@@ -6,10 +6,11 @@ from collections import defaultdict
 from collections.abc import Container
 from typing import Any, Final
 
-from coord.explain.event import HOST_ENDED, Event, show_time, span
+from coord.explain.event import HOST_ENDED, Event, show_time
 from coord.explain.logs import Logs
 from coord.observe.event_spec import Kind
 from coord.observe.events import CATALOGUE, ENTRY_FIELDS
+from coord.text.durations import span
 from coord.text.printable import printable
 
 EVIDENCE_MAX: Final = 120

@@ -14,7 +14,7 @@ from coord.explain.clocks import MEASUREMENTS, Alignment, align
 from coord.explain.clusters import Cluster, split_clusters
 from coord.explain.counted_lines import COUNTED, counted_lines
 from coord.explain.coverage import Coverage, Numbering, Run
-from coord.explain.event import CONDITION_ENDED, Event, level_of, listed, show_second, span
+from coord.explain.event import CONDITION_ENDED, Event, level_of, listed, show_second
 from coord.explain.evidence import SAYS
 from coord.explain.fields import TEXT_MAX, read_fields, read_run, read_seq
 from coord.explain.hidden_gaps import hidden_gaps
@@ -50,6 +50,7 @@ from coord.explain.uncoded_reasons import translated
 from coord.explain.wording import incident_of
 from coord.observe.clock_offset import SKEW_MS
 from coord.observe.event_spec import parse_time, read_cluster
+from coord.text.durations import span
 from coord.text.printable import printable
 
 Rule = Callable[[Logs], Iterator[Finding]]

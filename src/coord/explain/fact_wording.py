@@ -12,9 +12,10 @@ from typing import Final
 
 from attrs import evolve
 
-from coord.explain.event import counted, listed, show_second, span
+from coord.explain.event import counted, listed, show_second
 from coord.explain.facts import NO_QUORUM, Actor, Cause, Facts, How, Loss, Why
 from coord.observe.lock_names import title_of
+from coord.text.durations import span
 from coord.text.printable import printable
 from coord.types import host_of
 

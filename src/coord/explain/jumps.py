@@ -14,9 +14,10 @@ from typing import Final, NamedTuple
 from attrs import define, evolve, field
 
 from coord.explain.coverage import Run
-from coord.explain.event import DOWNTIME, STARTED, Event, show_second, span
+from coord.explain.event import DOWNTIME, STARTED, Event, show_second
 from coord.explain.fields import read_fields
 from coord.observe.event_spec import CLOCK_JUMP_S
+from coord.text.durations import span
 
 JUMPED: Final = "node.clock.jumped"
 REMEMBERED_MAX: Final = 2_000

@@ -12,8 +12,9 @@ from typing import Final
 
 from attrs import evolve
 
-from coord.explain.event import listed, span
+from coord.explain.event import listed
 from coord.explain.logs import Finding, Interval, Logs, joined
+from coord.text.durations import span
 
 _TIMES_MIN: Final = 3
 _APART_S_MAX: Final = 300.0

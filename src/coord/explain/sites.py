@@ -7,10 +7,11 @@ from itertools import combinations, product
 from math import inf
 from typing import Final
 
-from coord.explain.event import listed, span
+from coord.explain.event import listed
 from coord.explain.evidence import EVIDENCE_MAX
 from coord.explain.incident import Incident
 from coord.explain.logs import Logs
+from coord.text.durations import span
 
 _FAR_S: Final = 0.02
 _TOGETHER_S: Final = 1.5

@@ -6,8 +6,9 @@ from collections.abc import Iterator
 from math import inf
 from typing import Final
 
-from coord.explain.event import Event, listed, span
+from coord.explain.event import Event, listed
 from coord.explain.logs import Finding, Logs, RiskyAdvice
+from coord.text.durations import span
 
 QUOTA_ADVICE: Final = (
     "Run 'coord du' to see what fills the store. Delete keys that nobody needs and compact, or raise "

@@ -6,10 +6,11 @@ from collections.abc import Iterator
 from math import inf
 from typing import Final
 
-from coord.explain.event import DOWNTIME, LINK_UP, STARTED, Event, listed, span
+from coord.explain.event import DOWNTIME, LINK_UP, STARTED, Event, listed
 from coord.explain.logs import Finding, Logs, has_booted
 from coord.explain.rules.downtimes import ALIVE_LAG_S
 from coord.explain.rules.outages import LEADER_KNOWN
+from coord.text.durations import span
 
 _CRASH_LAG_S: Final = 1.5
 _ADVICE: Final = "Keep members on hosts and power supplies that do not fail together."

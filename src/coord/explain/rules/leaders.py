@@ -8,7 +8,7 @@ from math import inf
 from operator import itemgetter
 from typing import Final
 
-from coord.explain.event import Event, listed, span
+from coord.explain.event import Event, listed
 from coord.explain.logs import Finding, Logs
 from coord.explain.rules.downtimes import is_read_late
 from coord.explain.rules.leaderless import known_down, leaderless_spans
@@ -23,6 +23,7 @@ from coord.explain.rules.outages import (
 from coord.explain.rules.successors import first_stop_s, is_stopped
 from coord.explain.rules.times import NEWS_S
 from coord.reasons import ReasonCode
+from coord.text.durations import span
 
 ELECTION: Final = (
     "raft.quorum.lost", "raft.transfer.started", "raft.leader.full", "raft.leader.lost", "raft.election.started",

@@ -6,7 +6,7 @@ from collections import defaultdict
 from collections.abc import Iterator
 from typing import Final
 
-from coord.explain.event import Event, counted, listed, span
+from coord.explain.event import Event, counted, listed
 from coord.explain.logs import Finding, Logs, count_of, runs
 from coord.explain.rules.actions import (
     KEYS_DELETED,
@@ -17,6 +17,7 @@ from coord.explain.rules.actions import (
     sentence_about,
 )
 from coord.limits import LARGE_DELETE_KEYS
+from coord.text.durations import span
 from coord.text.shell import for_shell
 
 _REPEATS_S: Final = 3_600.0

@@ -8,7 +8,7 @@ from functools import partial
 from math import inf
 from typing import Final
 
-from coord.explain.event import LINK_UP, Event, listed, span
+from coord.explain.event import LINK_UP, Event, listed
 from coord.explain.logs import Finding, Logs
 from coord.explain.rules.downtimes import STALLS
 from coord.explain.rules.outages import (
@@ -28,6 +28,7 @@ from coord.explain.rules.refusals import is_tls_refusal
 from coord.explain.rules.times import NEWS_S, REACTION_S, SETTLING_S
 from coord.limits import PEER_PING_IDLE_S, PEER_PING_TIMEOUT_S
 from coord.observe.event_spec import LONG_STALL_QUIET_S
+from coord.text.durations import span
 
 _ELECTION_OVER: Final = (*LEADER_KNOWN, "raft.election.lost", "raft.term.advanced")
 Link = tuple[str, str]

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from math import inf
 from typing import Final
 
-from coord.explain.event import ERRORS, HOST_ENDED, LINK_UP, STARTED, Event, span
+from coord.explain.event import ERRORS, HOST_ENDED, LINK_UP, STARTED, Event
 from coord.explain.logs import Finding, Logs, count_of, has_booted, runs
 from coord.explain.rules.directories import lost_disks, rollbacks
 from coord.explain.rules.downtimes import (
@@ -25,6 +25,7 @@ from coord.explain.rules.successors import answers_without_serving, without_stop
 from coord.explain.rules.times import JUST_BEFORE_S, LOADED_S, NEWS_S, REACTION_S, SETTLING_S
 from coord.observe.event_spec import LONG_STALL_QUIET_S, LONG_STALL_S
 from coord.reasons import ReasonCode
+from coord.text.durations import span
 
 _MISSED_S_MIN: Final = 0.3
 """The shortest stall that can cost a leader its leadership, because a quorum may give up on a leader that is silent for

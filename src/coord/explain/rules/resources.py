@@ -8,13 +8,14 @@ from itertools import pairwise
 from math import inf
 from typing import Final
 
-from coord.explain.event import STARTED, Event, listed, span
+from coord.explain.event import STARTED, Event, listed
 from coord.explain.logs import Finding, Interval, Logs, count_of, runs
 from coord.explain.rules.actions import who_of
 from coord.explain.rules.downtimes import STALLS
 from coord.explain.rules.times import LOADED_S, REACTION_S, SETTLING_S
 from coord.observe.event_spec import LONG_STALL_QUIET_S, LONG_STALL_S
 from coord.reasons import ReasonCode
+from coord.text.durations import span
 
 _STUCK: Final = "node.disk.stuck"
 _CLIENTS_SHOWN: Final = 3
