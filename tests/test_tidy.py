@@ -208,7 +208,7 @@ FROZEN_TEXTS = ("new leases, users, roles and rights",)
 
 CLASSIFIERS = {
     "client.core.retry.is_at_limit": "one of the refusals for too many requests",
-    "client.recipes.locks.lease.deadline._is_session_of_other_user": "one of the refusals of a permission",
+    "client.recipes.lease.deadline._is_session_of_other_user": "one of the refusals of a permission",
     "errors.kind_of": "the errors of coord and etcd",
     "etcd.status._text_of": "coord's errors, for the clients of etcd",
     "node.snapshots.receiver.rejection_of": "the refusal of a snapshot",

@@ -20,8 +20,8 @@ from attrs import define, field
 from coord.client import op
 from coord.client.client import Client, connect
 from coord.client.core.retry import expired_in_doubt
-from coord.client.recipes.session.aio import Session
-from coord.client.recipes.workers.queue.aio import Queue
+from coord.client.recipes.queue.queue import Queue
+from coord.client.recipes.session import Session
 from coord.errors import ConnectionFailed, CoordError, DeadlineExceeded, OutcomeUnknown, PutsFailed, Unavailable
 from coord.testing.deterministic import fork
 from simulators.loops.faults import LOCKS

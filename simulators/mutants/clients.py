@@ -16,7 +16,7 @@ def _mutant(name: str, rule: str, *patches: tuple[str, str, str], seeds_max: int
 
 _WAITS: Final = "coord.node.locks.waits"
 _QUEUE: Final = "coord.node.locks.queue"
-_LOCK_STEPS: Final = "coord.client.recipes.locks.lock.steps"
+_LOCK_STEPS: Final = "coord.client.recipes.lock.contender"
 
 MUTANTS: Final = (
     _mutant(
@@ -106,7 +106,7 @@ MUTANTS: Final = (
         "count a lease from when its renewal was answered",
         "S20",
         (
-            "coord.client.recipes.locks.lease.keepalive",
+            "coord.client.recipes.lease.keepalive",
             "session.lease_deadline.acknowledged(sent_at, ttl_s)",
             "session.lease_deadline.acknowledged(self.clock(), ttl_s)",
         ),
@@ -125,7 +125,7 @@ MUTANTS: Final = (
         "trust a lease until a node reports its end",
         "S24",
         (
-            "coord.client.recipes.locks.lease.deadline",
+            "coord.client.recipes.lease.deadline",
             "            if self.clock() >= self.expires_at:\n",
             "            if False:\n",
         ),
@@ -173,7 +173,7 @@ MUTANTS: Final = (
     _mutant(
         "take a party that has left for finished",
         "barrier",
-        ("coord.client.recipes.locks.barrier.party", "IF_PASSED if self._unreported(keys) > 0 else ", ""),
+        ("coord.client.recipes.barrier", "IF_PASSED if self._unreported(keys) > 0 else ", ""),
         setting="owners",
     ),
     _mutant(
@@ -200,7 +200,7 @@ MUTANTS: Final = (
     _mutant(
         "repeat a release without its guard",
         "S26",
-        ("coord.client.recipes.locks.lease.aio", "self.lease, delete.fence)", "self.lease)"),
+        ("coord.client.recipes.lease.holder", "self.lease, delete.fence)", "self.lease)"),
         setting="a_repeated_release_frees_no_holder",
         seeds_max=5,
     ),
@@ -233,7 +233,7 @@ MUTANTS: Final = (
     _mutant(
         "give up a release that failed",
         "S26",
-        ("coord.client.recipes.locks.lease.aio", "if not isinstance(error, FenceLost | ClientClosed):", "if False:"),
+        ("coord.client.recipes.lease.holder", "if not isinstance(error, FenceLost | ClientClosed):", "if False:"),
         setting="a_release_outlasts_an_outage",
         seeds_max=5,
     ),
@@ -241,7 +241,7 @@ MUTANTS: Final = (
         "return before the contender's key is gone",
         "S26",
         (
-            "coord.client.recipes.locks.lease.aio",
+            "coord.client.recipes.lease.holder",
             "await run(self.driver, remove_keys(claimants), timeout_s or self.driver.cleanup_timeout_s, when_sent)",
             "self.nursery.start_soon(self._retry_delete, claimants[0])",
         ),
@@ -252,7 +252,7 @@ MUTANTS: Final = (
         "leave the contender's key to its lease",
         "S26",
         (
-            "coord.client.recipes.locks.lease.aio",
+            "coord.client.recipes.lease.holder",
             "await run(self.driver, remove_keys(claimants), timeout_s or self.driver.cleanup_timeout_s, when_sent)",
             "pass",
         ),
@@ -295,7 +295,7 @@ MUTANTS: Final = (
     _mutant(
         "forget the lease of a session that is closed in an outage",
         "S26",
-        ("coord.client.recipes.locks.lease.aio", "self._keepalive.revocations.add(lease)", "pass"),
+        ("coord.client.recipes.lease.holder", "self._keepalive.revocations.add(lease)", "pass"),
         setting="a_session_is_closed_in_an_outage",
         seeds_max=5,
     ),

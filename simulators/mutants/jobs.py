@@ -43,8 +43,8 @@ MUTANTS: Final = (
                 "for kv in owners.kvs if kv.lease}\n    found",
                 "for kv in ()}\n    found",
             ),
-            Patch("coord.client.recipes.workers.queue.head", " or prefix + item.owner in owned", ""),
-            Patch("coord.client.recipes.workers.queue.claim", ", create_revision(prefix + item.owner) == 0]", "]"),
+            Patch("coord.client.recipes.queue.head", " or prefix + item.owner in owned", ""),
+            Patch("coord.client.recipes.queue.claim", ", create_revision(prefix + item.owner) == 0]", "]"),
         ),
         12,
         1,
@@ -94,7 +94,7 @@ MUTANTS: Final = (
         "S51",
         (
             Patch(
-                "coord.client.recipes.workers.queue.head",
+                "coord.client.recipes.queue.head",
                 "self.record.first_id.encode()",
                 "b'%x' % self.kv.mod_revision",
             ),

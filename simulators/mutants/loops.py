@@ -83,7 +83,7 @@ _CORE: Final = (
     _mutant(
         "threads",
         "let a forked child keep the locks of its parent",
-        ("coord.client.recipes.locks.lease.deadline", "self._forks != forks.count()", "False"),
+        ("coord.client.recipes.lease.deadline", "self._forks != forks.count()", "False"),
         rule="S21",
     ),
 )

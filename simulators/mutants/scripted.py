@@ -91,13 +91,13 @@ MUTANTS: Final = (
     _mutant(
         "start on a partition that only the watch has reported",
         "S20",
-        "tests/client/recipes/workers/partitions/test_worker.py::test_work_starts_only_if_a_read_confirms_what_the_copy_says",
-        ("coord.client.recipes.workers.partitions.steps", " for one in gained if one in own}", " for one in gained}"),
+        "tests/client/recipes/partitions/test_worker.py::test_work_starts_only_if_a_read_confirms_what_the_copy_says",
+        ("coord.client.recipes.partitions", " for one in gained if one in own}", " for one in gained}"),
     ),
     _mutant(
         "keep sessions across a restore",
         "S38",
-        "tests/client/recipes/locks/lease/test_keepalive.py::test_a_restore_ends_sessions_and_cancels_their_locks",
+        "tests/client/recipes/lease/test_keepalive.py::test_a_restore_ends_sessions_and_cancels_their_locks",
         ("coord.client.core.client_core", '        self.on_restored("the cluster was restored from a backup")\n', ""),
     ),
     _mutant(

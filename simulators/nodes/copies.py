@@ -8,7 +8,7 @@ from unittest.mock import patch
 
 import trio
 
-from coord.client.recipes.session.aio import Session
+from coord.client.recipes.session import Session
 from coord.errors import CoordError, LockTimeout, LockUnreachable, OwnershipLost
 from coord.mvcc.auth.store import ROOT
 from coord.protocol.ops import Op

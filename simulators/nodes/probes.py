@@ -11,7 +11,7 @@ import trio
 from attrs import define, field
 
 from coord.client.client import Client
-from coord.client.recipes.session.aio import Session
+from coord.client.recipes.session import Session
 from coord.client.watch import Watch
 from coord.errors import ApiError, CoordError
 from coord.mvcc.auth.store import ROOT, is_auth_error

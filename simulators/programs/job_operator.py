@@ -13,7 +13,7 @@ from coord.cli.commands.history.revert_plan import Plan
 from coord.client import op
 from coord.client.admin.history import KeyChange
 from coord.client.client import Client
-from coord.client.recipes.runner.aio import run
+from coord.client.recipes.runner import run
 from coord.client.txn import create_revision
 from coord.client.work_keys import catalog
 from coord.client.work_keys.catalog import Catalog

@@ -80,8 +80,8 @@ def run(
     drawn = tuple(name for name in FEATURES if randomness.random() < 0.5) if features is None else features
     clock = SimpleNamespace(time=unix_time)
     with (
-        patch("coord.client.recipes.session.aio.time", clock),
-        patch("coord.client.recipes.workers.queue.state.time", clock),
+        patch("coord.client.recipes.session.time", clock),
+        patch("coord.client.recipes.queue.memory.time", clock),
         patch("coord.client.recipes.workers.once.steps.PERIODS_KEPT", PERIODS_KEPT),
     ):
         trace = run_traced(seed, lambda trace: _play(report, trace, drawn), DURATION_S_MAX, show)

@@ -14,8 +14,8 @@ from attrs import define, field
 
 import coord
 from coord.client.client import Client
-from coord.client.recipes.locks.lock.state import Asker
-from coord.client.recipes.session.aio import Session
+from coord.client.recipes.lock.held import Asker
+from coord.client.recipes.session import Session
 from coord.errors import CoordError, LockTimeout, LockUnreachable, OwnershipLost
 from coord.loops.current import current_loop
 from coord.loops.loop import Loop, Nursery

@@ -11,7 +11,7 @@ import trio
 from attrs import define, field
 
 from coord.client.client import Client
-from coord.client.recipes.session.aio import Session
+from coord.client.recipes.session import Session
 from coord.errors import CoordError, LockLost, LockTimeout, LockUnreachable
 from coord.testing.cluster import Cluster
 from simulators.nodes.scenarios import Scenario, others

@@ -12,7 +12,7 @@ import coord
 from coord.client import clock, op
 from coord.client.client import Client
 from coord.client.recipes.locks.lock.aio import Lock
-from coord.client.recipes.session.aio import Session
+from coord.client.recipes.session import Session
 from coord.errors import CoordError, LockLost, LockTimeout, LockUnreachable
 from coord.testing.cluster import Cluster
 from simulators.nodes.scenarios import Scenario

@@ -113,7 +113,7 @@ def run(seed: int, show: Callable[[str], None] | None = None, plan: Plan | None 
     clock = SimpleNamespace(time=trio.current_time)
     observer = _Observer(report)
     with (
-        patch("coord.client.recipes.session.aio.time", clock),
+        patch("coord.client.recipes.session.time", clock),
         patch("coord.client.recipes.workers.supervisor.routines.time", clock),
         patch("coord.client.recipes.workers.supervisor.routines.record_late", observer.record_late),
         patch("coord.client.log.LOG.disabled", True),

@@ -8,7 +8,7 @@ import trio
 import coord
 from coord import op
 from coord.client.fence import KeyFence
-from coord.client.recipes.runner.aio import run
+from coord.client.recipes.runner import run
 from coord.client.work_keys import catalog
 from coord.errors import FenceLost, InvalidArgument, PermissionDenied
 from tests.client.connection.test_auth_changes import play

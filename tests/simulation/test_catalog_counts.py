@@ -12,8 +12,8 @@ from attrs import evolve
 
 from coord.client import requests
 from coord.client.batched_reads import together
-from coord.client.recipes.runner.aio import run
-from coord.client.recipes.workers.queue.inspect import counts_of_all
+from coord.client.recipes.queue.inspect import counts_of_all
+from coord.client.recipes.runner import run
 from coord.client.steps import Reply, call
 from coord.client.work_keys.job_status import status_of_all
 from coord.client.work_keys.queue_counts import QueueCounts, counts_at
@@ -124,7 +124,7 @@ def with_gauges(scenario):
     def test(monkeypatch):
         clock = SimpleNamespace(time=lambda: 6000 + trio.current_time())
         read = []
-        for module in ("server.monitoring.catalog_gauges", "client.recipes.session.aio"):
+        for module in ("server.monitoring.catalog_gauges", "client.recipes.session"):
             monkeypatch.setattr(f"coord.{module}.time", clock)
         monkeypatch.setattr(catalog_gauges, "_AT_ONCE", 2)
         monkeypatch.setattr(catalog_gauges, "together", lambda recipes: read.extend(recipes) or together(recipes))

@@ -43,7 +43,7 @@ async def come_late(dates, session, late_s, every=60):
     """Call for an earlier period with a right clock, as a caller does that has waited so long."""
     offsets = iter([-late_s])
     clock = SimpleNamespace(time=lambda: dates.clock(next(offsets, 0))())
-    dates.monkeypatch.setattr("coord.client.recipes.session.aio.time", clock)
+    dates.monkeypatch.setattr("coord.client.recipes.session.time", clock)
     return await session.once("job", fail, every=every)
 
 
@@ -271,7 +271,7 @@ async def test_a_clock_that_goes_wrong_during_the_wait_does_not_move_the_bound(c
     async with client.session() as other, trio.open_nursery() as nursery, other.lock("job/once/lock"):
         ahead_s = 0
         clock = SimpleNamespace(time=lambda: dates.clock(ahead_s)())
-        dates.monkeypatch.setattr("coord.client.recipes.session.aio.time", clock)
+        dates.monkeypatch.setattr("coord.client.recipes.session.time", clock)
         nursery.start_soon(lambda: session.once("job", succeed, every=60))
         await trio.sleep(1)
         ahead_s = YEAR_S

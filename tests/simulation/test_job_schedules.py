@@ -13,7 +13,7 @@ from types import SimpleNamespace
 import pytest
 import trio
 
-from coord.client.recipes.runner.aio import run
+from coord.client.recipes.runner import run
 from coord.client.recipes.workers.once import steps
 from coord.client.work_keys.job_status import status_of
 from coord.errors import RunFailed

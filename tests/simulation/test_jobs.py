@@ -120,7 +120,7 @@ async def test_records_are_bounded_and_failures_push_out_no_success(client, sess
 async def test_a_clock_that_is_ahead_blocks_no_period(session, monkeypatch):
     async def once(ahead_s, **options):
         clock = SimpleNamespace(time=lambda: trio.current_time() + ahead_s)
-        monkeypatch.setattr("coord.client.recipes.session.aio.time", clock)
+        monkeypatch.setattr("coord.client.recipes.session.time", clock)
         return await session.once("job", succeed, every=40, **options)
 
     assert [await once(ahead_s) for ahead_s in (10**9, 40, 40, 0, 2)] == [True, True, False, True, False]
@@ -145,7 +145,7 @@ class Dates:
         return lambda: self.passed_s + trio.current_time() + ahead_s
 
     async def once(self, session, ahead_s, **options):
-        self.monkeypatch.setattr("coord.client.recipes.session.aio.time", SimpleNamespace(time=self.clock(ahead_s)))
+        self.monkeypatch.setattr("coord.client.recipes.session.time", SimpleNamespace(time=self.clock(ahead_s)))
         return await session.once("job", succeed, every=60, **options)
 
 

@@ -35,7 +35,7 @@ class Payments:
         self.days = 0
         self.set_clocks()
         clock = SimpleNamespace(time=lambda: self.epoch_s + trio.current_time())
-        monkeypatch.setattr("coord.client.recipes.session.aio.time", clock)
+        monkeypatch.setattr("coord.client.recipes.session.time", clock)
 
     @property
     def epoch_s(self) -> float:

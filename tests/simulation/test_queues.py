@@ -12,7 +12,7 @@ from attrs import evolve
 
 from coord import QueueCounts, create_revision, op
 from coord.client.driver import Driver
-from coord.client.recipes.workers.queue.offer import CANDIDATES_MAX
+from coord.client.recipes.queue.offer import CANDIDATES_MAX
 from coord.client.work_keys.queue_keys import due_time_s
 from coord.codec import encode
 from coord.errors import FenceLost, InvalidArgument, LockLost, LockUnreachable, OutcomeUnknown, no_space, too_many_ops
@@ -156,7 +156,7 @@ def test_a_claim_that_ends_during_its_take_uses_no_attempt(monkeypatch, is_appli
 @pytest.mark.parametrize("attempts", [2, 5])
 @pytest.mark.parametrize("work_s", [1, 3])
 def test_an_item_that_kills_its_worker_takes_no_others_with_it(monkeypatch, attempts, work_s):
-    monkeypatch.setattr("coord.client.recipes.workers.queue.claim._ALONE_S", 2)
+    monkeypatch.setattr("coord.client.recipes.queue.claim._ALONE_S", 2)
 
     @on_a_node
     async def scenario(client):
@@ -190,7 +190,7 @@ def test_an_item_that_kills_its_worker_takes_no_others_with_it(monkeypatch, atte
 
 @on_a_node
 async def test_an_item_that_runs_alone_holds_up_others_only_for_a_while(client, session, monkeypatch):
-    monkeypatch.setattr("coord.client.recipes.workers.queue.claim._ALONE_S", 5)
+    monkeypatch.setattr("coord.client.recipes.queue.claim._ALONE_S", 5)
     queue = await filled(client, b"a", b"b", b"c")
     for _ in range(2):
         with suppress(LockLost):

@@ -12,8 +12,8 @@ from subprocess import DEVNULL
 from coord.cli.flags import Parsed
 from coord.cli.global_flags import cluster_errors
 from coord.cli.stdio import report_ignored
-from coord.client.recipes.locks.lock.sync import BlockingOwnership
-from coord.client.recipes.session.sync import BlockingSession
+from coord.client.recipes.lock.lock import BlockingOwnership
+from coord.client.recipes.locks.blocking_session import BlockingSession
 from coord.errors import LockLost
 from coord.text.quoting import quote
 from coord.tools.errors import CommandError

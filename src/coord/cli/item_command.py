@@ -13,7 +13,7 @@ from typing import IO, Final, Self, cast
 
 from coord.cli.guarded_command import environ_under
 from coord.client.log import LOG
-from coord.client.recipes.workers.queue.aio import Item
+from coord.client.recipes.queue.queue import Item
 from coord.client.recipes.workers.queue.sync import BlockingItem
 from coord.system.linux_calls import memory_file
 from coord.tools.errors import CommandError

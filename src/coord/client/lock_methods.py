@@ -13,13 +13,13 @@ from coord.client.txn import Key
 from coord.limits import SESSION_TTL_S_DEFAULT
 
 if TYPE_CHECKING:
+    from coord.client.recipes.lock import contender as lock_steps
+    from coord.client.recipes.lock import sharers as pool_state
     from coord.client.recipes.locks.lock import multiple_names
-    from coord.client.recipes.locks.lock import steps as lock_steps
-    from coord.client.recipes.locks.session_pool import state as pool_state
 else:
     multiple_names = LazyModule("coord.client.recipes.locks.lock.multiple_names")
-    lock_steps = LazyModule("coord.client.recipes.locks.lock.steps")
-    pool_state = LazyModule("coord.client.recipes.locks.session_pool.state")
+    lock_steps = LazyModule("coord.client.recipes.lock.contender")
+    pool_state = LazyModule("coord.client.recipes.lock.sharers")
 
 Context = TypeVar("Context")
 

@@ -17,8 +17,8 @@ from weakref import WeakKeyDictionary
 from coord.client.connection.endpoints import Rotation, parse_endpoints
 from coord.client.core.counters import Counters
 from coord.client.core.credentials import Credentials
+from coord.client.recipes.queue.memory import QueueState, state_of
 from coord.client.recipes.views.cache.sync import BlockingInformer
-from coord.client.recipes.workers.queue.state import QueueState, state_of
 from coord.client.sync import threads
 from coord.client.sync.driver import BlockingDriver
 from coord.system import forks

@@ -17,7 +17,7 @@ from typing import Any
 import pytest
 
 import coord
-from coord.client.recipes.session.sync import BlockingSession
+from coord.client.recipes.locks.blocking_session import BlockingSession
 from coord.client.sync.client import BlockingClient
 from coord.errors import LockTimeout, LockUnreachable
 from tests.client.recipes.blocking_rig import a_client, pool_in, served, wait_until

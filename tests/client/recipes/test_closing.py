@@ -17,7 +17,7 @@ from coord.errors import ClosedBeforeAnswer
 from coord.protocol.ops import Op
 from tests.client.recipes.async_rig import ONE, run_scenario
 from tests.client.recipes.blocking_rig import a_client, ended, in_thread, served, wait_until
-from tests.client.recipes.locks.session_pool.test_client_locks import hold
+from tests.client.recipes.lock.test_client_locks import hold
 from tests.uninterrupted import uninterrupted
 
 

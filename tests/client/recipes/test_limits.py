@@ -12,7 +12,7 @@ from attrs import define
 
 from coord.client.client import Client
 from coord.client.core.retry import TIMEOUT_DEFAULT_S
-from coord.client.recipes.session.aio import Session
+from coord.client.recipes.session import Session
 from coord.errors import LockUnreachable, ResourceExhausted
 from coord.protocol.ops import Method, Op
 from coord.protocol.user_limits import NO_LIMITS, limit_text
@@ -462,7 +462,7 @@ def test_the_blocking_client_waits_through_a_limit_too(monkeypatch):
         serve = getattr(node, name)
         monkeypatch.setattr(node, name, call)
 
-    monkeypatch.setattr("coord.client.recipes.runner.aio.PAUSE_S", 0)
+    monkeypatch.setattr("coord.client.recipes.runner.PAUSE_S", 0)
     monkeypatch.setattr("coord.client.recipes.views.cache.aio.PAUSE_S", 0)
     with served() as (node, listener), a_client(listener, timeout=60) as client:
         refusing_once("guarded", writes := {Op.LEASE_GRANT})

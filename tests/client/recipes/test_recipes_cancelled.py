@@ -8,9 +8,9 @@ import pytest
 import trio
 
 from coord.client.client import Client
-from coord.client.recipes.session.aio import Session
+from coord.client.recipes.session import Session
 from tests.client.recipes.async_rig import run_scenario
-from tests.client.recipes.locks.lock.test_locks_cancelled import assert_clean
+from tests.client.recipes.lock.test_locks_cancelled import assert_clean
 from tests.client.recipes.machine_node import MachineNode
 from tests.client.test_cancelling import cancelled_at
 from tests.client.trio_fakes import Network, run_until_idle

@@ -12,8 +12,8 @@ from coord.client.recipes.views.cache.aio import RangeCache
 from coord.client.recipes.waiting import no_endpoint_reached
 from simulators.nodes.scenarios import play
 from tests.client.recipes.blocking_rig import a_client, served, wait_until
-from tests.client.recipes.locks.lock.test_timeouts import failure_of
-from tests.client.recipes.locks.session_pool.test_client_locks import hold
+from tests.client.recipes.lock.test_client_locks import hold
+from tests.client.recipes.lock.test_timeouts import failure_of
 
 
 async def nothing(run):

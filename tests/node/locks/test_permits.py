@@ -14,7 +14,7 @@ from coord.protocol.entries import encode_version
 from coord.protocol.features import NEWEST
 from coord.protocol.locks import LockWait
 from coord.protocol.ops import Op, Resolved
-from tests.client.recipes.locks.session_pool.test_client_locks import hold
+from tests.client.recipes.lock.test_client_locks import hold
 from tests.mvcc.rig import run
 from tests.node.locks.test_lists import logged, play, who
 from tests.node.locks.test_waits import OWNED, QUEUED, Member

@@ -7,7 +7,7 @@ import trio
 from attrs import evolve
 
 from coord.client.admin.locks import LeaseStatus, LockRequest, LockStatus
-from coord.client.recipes.runner.aio import run
+from coord.client.recipes.runner import run
 from coord.tools.blame.answer import Logged, answer
 from coord.tools.blame.search import Found, Search, Subject
 from coord.tools.blame.sentences import Wording

@@ -7,7 +7,7 @@ import pytest
 import trio
 
 from coord import op
-from coord.client.recipes.runner.aio import run
+from coord.client.recipes.runner import run
 from coord.client.work_keys.records import Due
 from coord.errors import PermissionDenied
 from coord.tools.blame.search import Search, Subject

@@ -15,7 +15,7 @@ import pytest
 from coord.cli.guarded_command import Stopped, run_guarded
 from coord.cli.signals import interruptible
 from coord.client.clock import boot_time
-from coord.client.recipes.locks.lease.deadline import LeaseDeadline
+from coord.client.recipes.lease.deadline import LeaseDeadline
 from coord.tools.errors import CommandError
 from coord.tools.guardian import launcher
 from coord.types import LeaseId

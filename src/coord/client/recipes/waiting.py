@@ -19,7 +19,7 @@ from attrs import define, field
 from coord.client.core.client_core import ClientCore
 from coord.client.core.retry import unreachable
 from coord.client.driver import Driver
-from coord.client.recipes.runner.aio import run
+from coord.client.recipes.runner import run
 from coord.client.steps import RETRY_S, Outcome, Steps
 from coord.errors import CoordError
 from coord.loops.loop import Event

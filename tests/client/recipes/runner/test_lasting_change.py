@@ -3,7 +3,7 @@
 import pytest
 import trio
 
-from coord.client.recipes.runner.aio import run
+from coord.client.recipes.runner import run
 from coord.client.steps import AwaitChange
 from coord.protocol.ops import Op
 from tests.client.recipes.async_rig import run_scenario

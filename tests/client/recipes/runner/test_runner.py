@@ -10,7 +10,7 @@ import trio
 from coord.client import requests
 from coord.client.client import Client
 from coord.client.recipes.outages import read_with_retry
-from coord.client.recipes.runner.aio import run
+from coord.client.recipes.runner import run
 from coord.client.steps import Steps, StepsTimeout, call
 from tests.client.recipes.async_rig import ONE, run_scenario
 from tests.client.recipes.machine_node import MachineNode

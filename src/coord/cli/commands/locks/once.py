@@ -16,7 +16,7 @@ from coord.cli.guarded_command import Stopped, run_guarded
 from coord.cli.signals import TTL, Interrupted, interrupted_waiting, interruptible, ttl_of
 from coord.cli.stdio import show_message
 from coord.cli.waiting import holding
-from coord.client.recipes.session.sync import BlockingSession
+from coord.client.recipes.locks.blocking_session import BlockingSession
 from coord.client.recipes.workers.once.periods import Every
 from coord.client.recipes.workers.once.steps import AlreadyDone, caller_of, class_name, job_of
 from coord.client.recipes.workers.once.sync import BlockingRun

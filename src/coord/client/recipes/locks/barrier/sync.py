@@ -8,11 +8,11 @@ from functools import partial
 from coord.client import requests
 from coord.client.clock import ends_at
 from coord.client.misuse import refuse_truth
+from coord.client.recipes.barrier import Party
+from coord.client.recipes.bridge import Bridged, Entered, run_steps, wait_then_ask
 from coord.client.recipes.locks.barrier import steps
 from coord.client.recipes.locks.barrier.aio import DoubleBarrier
-from coord.client.recipes.locks.barrier.party import Party
 from coord.client.recipes.locks.lease.sync import BlockingLeaseHolder
-from coord.client.recipes.runner.bridge import Bridged, Entered, run_steps, wait_then_ask
 from coord.client.sync import threads
 from coord.client.sync.driver import BlockingDriver
 from coord.client.sync.portal import Portal

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from coord.client.recipes.locks.lock.ownership import Ownership
-from coord.client.recipes.runner.aio import run
+from coord.client.recipes.runner import run
 from coord.errors import FenceLost
 from coord.types import Revision
 

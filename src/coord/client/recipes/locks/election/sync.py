@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from coord.client.recipes.locks.lock.sync import BlockingOwnership
-from coord.client.recipes.runner.bridge import run_steps
+from coord.client.recipes.bridge import run_steps
+from coord.client.recipes.lock.lock import BlockingOwnership
 from coord.errors import FenceLost
 from coord.types import Revision
 

@@ -9,9 +9,9 @@ from types import TracebackType
 
 from coord.client.driver import Driver
 from coord.client.misuse import EnteredAsync
-from coord.client.recipes.locks.lock.acquisition import Acquisition
+from coord.client.recipes.lock.acquisition import Acquisition
+from coord.client.recipes.lock.held import Asker, Block, HeldLock, Reusable, Terms
 from coord.client.recipes.locks.lock.ownership import Ownership, OwnershipT
-from coord.client.recipes.locks.lock.state import Asker, Block, HeldLock, Reusable, Terms
 from coord.loops.current import weak_task
 
 

@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from contextvars import ContextVar
 
-from coord.client.recipes.locks.lock.state import Held
+from coord.client.recipes.lock.held import Held
 from coord.loops.current import weak_task
 from coord.loops.loop import Loop
 

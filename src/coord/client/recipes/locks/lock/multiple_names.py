@@ -9,8 +9,8 @@ from coord.client import op, requests
 from coord.client.arguments import wrong_type
 from coord.client.core.retry import is_outage
 from coord.client.fence import FENCES_MAX
-from coord.client.recipes.locks.lease.deadline import LeaseDeadline, call_until_lost, call_with_lease
-from coord.client.recipes.locks.lock.steps import Contender, lock_of
+from coord.client.recipes.lease.deadline import LeaseDeadline, call_until_lost, call_with_lease
+from coord.client.recipes.lock.contender import Contender, lock_of
 from coord.client.steps import Steps
 from coord.client.txn import Key, create_revision
 from coord.errors import AnswerGone, CoordError, LockLost, OutcomeUnknown

@@ -8,12 +8,12 @@ from typing import Any, Final, TypeVar, cast
 
 from coord.client import requests
 from coord.client.misuse import Unpicklable
-from coord.client.recipes.locks.lease.aio import LeaseHolder
+from coord.client.recipes.lease.holder import LeaseHolder
+from coord.client.recipes.lock.contender import Contender
+from coord.client.recipes.lock.held import RELEASED, Held
 from coord.client.recipes.locks.lock.block_scope import BlockScope
 from coord.client.recipes.locks.lock.multiple_names import confirm
-from coord.client.recipes.locks.lock.state import RELEASED, Held
-from coord.client.recipes.locks.lock.steps import Contender
-from coord.client.recipes.runner.aio import run
+from coord.client.recipes.runner import run
 from coord.client.requests import Request
 from coord.client.steps import RETRY_S
 from coord.errors import ClientClosed, CoordError, LockLost

@@ -11,13 +11,13 @@ from attrs import define
 from coord.client.clock import Clock
 from coord.client.core.retry import is_outage, unreachable
 from coord.client.driver import Driver
-from coord.client.recipes.locks.lease.aio import Holders, LeaseHolder
-from coord.client.recipes.locks.lease.claims import HELD_HERE, TAKES_TURNS
-from coord.client.recipes.locks.lease.keepalive import CLIENT_CLOSED, KeepAlive
-from coord.client.recipes.locks.lock.acquisition import Acquisition, Kind
+from coord.client.recipes.lease.holder import Holders, LeaseHolder
+from coord.client.recipes.lease.keepalive import CLIENT_CLOSED, KeepAlive
+from coord.client.recipes.lease.keys import HELD_HERE, TAKES_TURNS
+from coord.client.recipes.lock.acquisition import Acquisition, Kind
+from coord.client.recipes.lock.held import Asker, Terms
+from coord.client.recipes.lock.sharers import IDLE_CHECK_S, Blocks
 from coord.client.recipes.locks.lock.ownership import KeyWatchers, OwnershipT
-from coord.client.recipes.locks.lock.state import Asker, Terms
-from coord.client.recipes.locks.session_pool.state import IDLE_CHECK_S, Blocks
 from coord.client.recipes.outages import PAUSE_S, report_wait
 from coord.client.recipes.waiting import no_endpoint_reached
 from coord.errors import (

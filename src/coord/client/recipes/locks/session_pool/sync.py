@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from coord.client.recipes.locks.lease.keepalive import KeepAlive
-from coord.client.recipes.locks.lock.acquisition import Acquisition
+from coord.client.recipes.lease.keepalive import KeepAlive
+from coord.client.recipes.lock.acquisition import Acquisition
+from coord.client.recipes.lock.held import Asker, Terms
 from coord.client.recipes.locks.lock.ownership import Ownership
-from coord.client.recipes.locks.lock.state import Asker, Terms
 from coord.client.recipes.locks.session_pool.aio import PooledAcquisition, SessionPool
 from coord.client.sync.portal import Portal
 

@@ -8,9 +8,9 @@ from typing import Any
 
 from coord.client.arguments import checked
 from coord.client.core.retry import is_outage
-from coord.client.recipes.locks.lease.aio import LeaseHolder
+from coord.client.recipes.lease.holder import LeaseHolder
 from coord.client.recipes.outages import PAUSE_S
-from coord.client.recipes.runner.aio import run
+from coord.client.recipes.runner import run
 from coord.client.recipes.views.registration.checks import CheckSchedule, Health, watch_health
 from coord.client.recipes.views.registration.steps import InstanceClaim, Registrar, RegistrationState, instance_claim
 from coord.errors import ClientClosed, CoordError, NotFound

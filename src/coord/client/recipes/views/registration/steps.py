@@ -11,7 +11,7 @@ from attrs import define, field, frozen
 
 from coord.client import requests
 from coord.client.misuse import refuse_truth
-from coord.client.recipes.locks.lease.claims import remove_key
+from coord.client.recipes.lease.keys import remove_key
 from coord.client.recipes.views.discovery.instances import Instance, instance_key
 from coord.client.steps import Steps, call
 from coord.client.txn import Key, key_bytes

@@ -14,8 +14,8 @@ from coord.client import requests
 from coord.client.arguments import checked
 from coord.client.clock import ends_at
 from coord.client.driver import Driver
+from coord.client.recipes.bridge import Bridged, Entered, result_of, start_thread
 from coord.client.recipes.locks.lease.sync import BlockingLeaseHolder
-from coord.client.recipes.runner.bridge import Bridged, Entered, result_of, start_thread
 from coord.client.recipes.views.registration.aio import Registration
 from coord.client.recipes.views.registration.checks import HUNG, HUNG_RUNS_MAX, CheckSchedule, Health
 from coord.client.recipes.views.registration.steps import Registrar, RegistrationState

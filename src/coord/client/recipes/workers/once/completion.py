@@ -12,7 +12,7 @@ from typing import Protocol, cast
 from attrs import define, field
 
 from coord.client.header import Header
-from coord.client.recipes.locks.lock.state import Held
+from coord.client.recipes.lock.held import Held
 
 
 @define(eq=False)

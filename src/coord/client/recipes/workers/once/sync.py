@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import threading
 
-from coord.client.recipes.locks.lock.sync import BlockingLock
+from coord.client.recipes.lock.lock import BlockingLock
 from coord.client.recipes.workers.once.completion import HeldRun
 
 

@@ -8,15 +8,15 @@ from typing import Final
 
 from coord.client.core.watch_state import WatchState
 from coord.client.driver import Driver
-from coord.client.recipes.locks.lease.aio import LeaseHolder
-from coord.client.recipes.locks.lock.acquisition import SessionAcquisition
+from coord.client.recipes.lease.holder import LeaseHolder
+from coord.client.recipes.lock.acquisition import SessionAcquisition
+from coord.client.recipes.lock.contender import Contender
+from coord.client.recipes.lock.held import Terms
 from coord.client.recipes.locks.lock.aio import Lock, LockContext
 from coord.client.recipes.locks.lock.ownership import KeyWatchers
-from coord.client.recipes.locks.lock.state import Terms
-from coord.client.recipes.locks.lock.steps import Contender
 from coord.client.recipes.outages import PAUSE_S
-from coord.client.recipes.runner.aio import run
-from coord.client.recipes.workers.partitions.steps import LEFT, MOVED, HeldName, Worker
+from coord.client.recipes.partitions import LEFT, MOVED, HeldName, Worker
+from coord.client.recipes.runner import run
 from coord.client.watch import Watch
 from coord.errors import ClientClosed, CoordError, LockLost, ResourceExhausted
 from coord.loops.loop import Scope

@@ -6,13 +6,13 @@ from collections.abc import Callable
 from concurrent.futures import Future, wait
 from functools import partial
 
+from coord.client.recipes.bridge import result_of, run_to_end, start_thread
+from coord.client.recipes.lock.lock import BlockingHeld
 from coord.client.recipes.locks.lease.sync import BlockingLeaseHolder
-from coord.client.recipes.locks.lock.sync import BlockingHeld
 from coord.client.recipes.locks.session_pool.sync import pool_of
-from coord.client.recipes.runner.bridge import result_of, run_to_end, start_thread
+from coord.client.recipes.partitions import HeldName, Worker
 from coord.client.recipes.workers.partitions import aio
 from coord.client.recipes.workers.partitions.aio import Partition
-from coord.client.recipes.workers.partitions.steps import HeldName, Worker
 from coord.client.recipes.workers.work.kinds import require_done
 from coord.client.sync.driver import BlockingDriver
 from coord.errors import ClientClosed, LockLost

@@ -10,13 +10,14 @@ from coord.client.arguments import checked
 from coord.client.clock import ends_at
 from coord.client.default_fence import Fencing
 from coord.client.fence import Fence
-from coord.client.recipes.locks.lock.sync import BlockingLock
-from coord.client.recipes.runner.bridge import run_steps, wait_then_ask
-from coord.client.recipes.session.sync import BlockingSession
-from coord.client.recipes.workers.queue import inspect, steps
-from coord.client.recipes.workers.queue.claim import ATTEMPTS, RETRY_DELAYS_S, HeldItem, consumer_of
-from coord.client.recipes.workers.queue.inspect import SetAsideItem
-from coord.client.recipes.workers.queue.state import state_of
+from coord.client.recipes.bridge import run_steps, wait_then_ask
+from coord.client.recipes.lock.lock import BlockingLock
+from coord.client.recipes.locks.blocking_session import BlockingSession
+from coord.client.recipes.queue import inspect
+from coord.client.recipes.queue import put_and_get as steps
+from coord.client.recipes.queue.claim import ATTEMPTS, RETRY_DELAYS_S, HeldItem, consumer_of
+from coord.client.recipes.queue.inspect import SetAsideItem
+from coord.client.recipes.queue.memory import state_of
 from coord.client.recipes.workers.work.sync import BlockingWorkContext
 from coord.client.sync import threads
 from coord.client.sync.driver import BlockingDriver

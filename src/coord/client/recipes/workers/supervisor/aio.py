@@ -9,12 +9,12 @@ from functools import partial
 from inspect import isawaitable
 
 from coord.client.arguments import checked
-from coord.client.recipes.locks.lock.state import Held
-from coord.client.recipes.session.aio import Session
+from coord.client.recipes.lock.held import Held
+from coord.client.recipes.queue.claim import ATTEMPTS, RETRY_DELAYS_S
+from coord.client.recipes.queue.queue import Item
+from coord.client.recipes.session import Session
 from coord.client.recipes.workers.once.aio import Run
 from coord.client.recipes.workers.partitions.aio import Partition
-from coord.client.recipes.workers.queue.aio import Item
-from coord.client.recipes.workers.queue.claim import ATTEMPTS, RETRY_DELAYS_S
 from coord.client.recipes.workers.supervisor import routines
 from coord.client.recipes.workers.supervisor.handlers import Handler, NotRun, logging_failure, require_one_argument
 from coord.client.recipes.workers.supervisor.program import as_main_program

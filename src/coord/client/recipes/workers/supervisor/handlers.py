@@ -14,7 +14,7 @@ from inspect import signature
 from typing import Any, NoReturn
 
 from coord.client.log import LOG
-from coord.client.recipes.locks.lock.state import Held
+from coord.client.recipes.lock.held import Held
 from coord.errors import CoordError
 from coord.system import forks
 

@@ -17,18 +17,18 @@ from attrs import define
 
 from coord.client.core.retry import is_at_limit, is_outage
 from coord.client.log import LOG
-from coord.client.recipes.locks.lease.deadline import LeaseDeadline
-from coord.client.recipes.runner.aio import run
-from coord.client.recipes.session.aio import Session
+from coord.client.recipes.lease.deadline import LeaseDeadline
+from coord.client.recipes.partitions import worker_of
+from coord.client.recipes.queue.claim import checked_retries
+from coord.client.recipes.queue.queue import Item, Queue
+from coord.client.recipes.runner import run
+from coord.client.recipes.session import Session
 from coord.client.recipes.workers.once.late_success import record_late
 from coord.client.recipes.workers.once.periods import schedule_of
 from coord.client.recipes.workers.once.retries import Retries
 from coord.client.recipes.workers.once.steps import Caller, job_of
 from coord.client.recipes.workers.once.zones import host_zone, zone_of
 from coord.client.recipes.workers.partitions.aio import Partition
-from coord.client.recipes.workers.partitions.steps import worker_of
-from coord.client.recipes.workers.queue.aio import Item, Queue
-from coord.client.recipes.workers.queue.claim import checked_retries
 from coord.client.recipes.workers.supervisor.handlers import Handler, NotRun
 from coord.client.recipes.workers.supervisor.slots import Routine, Slot
 from coord.client.recipes.workers.supervisor.timer import Durations

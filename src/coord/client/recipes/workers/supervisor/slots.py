@@ -18,7 +18,7 @@ from coord.client.core.in_doubt import RefusedInDoubt
 from coord.client.driver import Driver
 from coord.client.log import LOG
 from coord.client.recipes.outages import PAUSE_S, raise_unless_transient
-from coord.client.recipes.session.aio import Session
+from coord.client.recipes.session import Session
 from coord.client.recipes.workers.supervisor.handlers import Handler
 from coord.client.recipes.workers.supervisor.timer import Durations, Timer
 from coord.client.recipes.workers.work.aio import HeldWork

@@ -15,14 +15,14 @@ from typing import Any, Final
 
 from coord.client.arguments import checked
 from coord.client.log import LOG
+from coord.client.recipes.bridge import run_to_end, settle
+from coord.client.recipes.lock.held import Held
 from coord.client.recipes.locks.lease.sync import BlockingLeaseHolder
-from coord.client.recipes.locks.lock.state import Held
 from coord.client.recipes.locks.session_pool.sync import pool_of
-from coord.client.recipes.runner.bridge import run_to_end, settle
-from coord.client.recipes.session.aio import Session
+from coord.client.recipes.queue.claim import ATTEMPTS, RETRY_DELAYS_S
+from coord.client.recipes.session import Session
 from coord.client.recipes.workers.once.sync import BlockingRun
 from coord.client.recipes.workers.partitions.sync import BlockingPartition
-from coord.client.recipes.workers.queue.claim import ATTEMPTS, RETRY_DELAYS_S
 from coord.client.recipes.workers.queue.sync import BlockingItem
 from coord.client.recipes.workers.supervisor import routines
 from coord.client.recipes.workers.supervisor.handlers import Handler, NotRun, logging_failure, require_one_argument

@@ -7,7 +7,7 @@ from typing import cast
 
 from coord.client.recipes.locks.lock.aio import Lock, LockContext
 from coord.client.recipes.locks.lock.ownership import OwnershipT
-from coord.client.recipes.runner.aio import run
+from coord.client.recipes.runner import run
 from coord.client.recipes.workers.work.steps import TimeLimitExceeded, Work
 from coord.loops.current import weak_task
 

@@ -9,8 +9,8 @@ from attrs import define, evolve, field
 
 from coord.client import op, requests
 from coord.client.fence import KeyFence
-from coord.client.recipes.locks.lease.deadline import LeaseDeadline, call_until_lost
-from coord.client.recipes.locks.lock.steps import Contender
+from coord.client.recipes.lease.deadline import LeaseDeadline, call_until_lost
+from coord.client.recipes.lock.contender import Contender
 from coord.client.requests import Request
 from coord.client.responses import TxnResponse
 from coord.client.steps import Steps, call

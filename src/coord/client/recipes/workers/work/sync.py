@@ -7,11 +7,11 @@ from types import TracebackType
 from typing import cast
 
 from coord.client.clock import ends_at
+from coord.client.recipes.bridge import run_steps
+from coord.client.recipes.lock.lock import AcquirableLock, BlockingOwnershipT
+from coord.client.recipes.lock.held import Terms
 from coord.client.recipes.locks.lease.sync import BlockingLeaseHolder
-from coord.client.recipes.locks.lock.state import Terms
-from coord.client.recipes.locks.lock.sync import AcquirableLock, BlockingOwnershipT
-from coord.client.recipes.runner.bridge import run_steps
-from coord.client.recipes.runner.skipped_exit import watched_exit
+from coord.client.recipes.locks.skipped_exit import watched_exit
 from coord.client.recipes.workers.work.steps import Work
 from coord.client.steps import StepsTimeout
 from coord.client.sync import threads

@@ -1,0 +1,408 @@
+"""The protocol of locks, read-write locks, semaphores and elections, as generators that do no I/O themselves.
+
+A contender is a key that is attached to its session's lease. The create revisions of the keys say who came first. A
+contender waits at the node, which responds when the contender owns the name.
+
+| kind | key | owns the name when |
+| --- | --- | --- |
+| lock, election | `name/<lease>` | nobody is ahead in `name/` |
+| semaphore | `name/<lease>` | fewer are ahead in `name/` than its own `permits`, and than those of any of them |
+| read lock | `name/read/<lease>` | nobody is ahead in `name/write/` |
+| write lock | `name/write/<lease>` | nobody is ahead in `name/read/` or `name/write/` |
+
+The node also makes a contender wait for older contenders of another kind with the same name
+(`mvcc/locks/rivals.py`).
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from itertools import takewhile
+from typing import TYPE_CHECKING, ClassVar, Final
+
+from attrs import define, evolve, field
+
+from coord.client import op, requests
+from coord.client.arguments import wrong_type
+from coord.client.core.calls import LockWait
+from coord.client.fence import KeyFence
+from coord.client.lazy import LazyModule
+from coord.client.recipes.lease.deadline import LeaseDeadline, call_until_lost, call_with_lease
+from coord.client.recipes.lease.keys import remove_key
+from coord.client.requests import Answer, LockStatus, RangeOptions, Request
+from coord.client.responses import RangeResponse
+from coord.client.steps import AwaitChange, Reply, Steps, call
+from coord.client.txn import Key, Operation, create_revision, integer, key_bytes, value_bytes
+from coord.errors import (
+    ApiError,
+    ClientError,
+    CoordError,
+    FenceLost,
+    LeadershipLost,
+    LockLost,
+    LockTaken,
+    LockTimeout,
+    NotFound,
+    OwnershipLost,
+)
+from coord.protocol.locks import (
+    READ,
+    WRITE,
+    LockKind,
+    LockState,
+    contender_key,
+    interval_of,
+    is_contender,
+    name_of,
+    prefix_of,
+    rivals_of,
+)
+from coord.text.printable import printable
+from coord.types import KeyValue, Revision, SortOrder, SortTarget
+
+if TYPE_CHECKING:
+    from coord.client.admin import locks as admin_locks
+else:
+    admin_locks = LazyModule("coord.client.admin.locks")
+
+_PLAIN: Final = int(LockKind.PLAIN)
+_GROWTH: Final = 8
+"""If unrelated keys under a lock's prefix use up the limit of a read, the read is repeated with a limit that is this
+many times larger."""
+_DELETE_TIMEOUT_S: Final = 0.5
+"""The timeout for deleting a holder's key that was overwritten without its lease. It is short, because the holder is
+only told that it has lost the lock after this delete."""
+
+
+@define(eq=False)
+class Contender:
+    """One attempt by a session to acquire a lock, a semaphore permit or a leadership.
+
+    It is represented by the key `<prefix><lease id>`, and has the steps that put, wait for, watch and delete that key.
+    """
+
+    lease_deadline: LeaseDeadline
+    name: str
+    """What is being acquired, as error messages show it, such as `lock 'report'`."""
+    prefix: bytes
+    kind: int
+    """A `LockKind` value, which tells the node whether this is a plain lock, a reader, a writer or a candidate."""
+    value: bytes = b""
+    permits: int = 1
+    """How many contenders may hold the lock at the same time. Only a semaphore has more than 1."""
+    lost: type[OwnershipLost] = LockLost
+    """The exception class to raise when the lock or leadership is lost."""
+    given_name: Key = field(default=b"", kw_only=True)
+    """The lock's name exactly as the program passed it. It is empty for elections, queue claims and jobs."""
+    is_exclusive: bool = field(default=False, kw_only=True)
+    """True for a plain lock or a write lock. If several tasks of one session want such a lock, they take turns instead
+    of being refused (S25)."""
+    create_revision: int = field(default=0, init=False)
+    """The create revision of the contender's key, or 0 until it is known. It is the holder's fencing token (S27)."""
+    key: bytes = field(init=False)
+    outage: CoordError | None = field(default=None, init=False)
+    is_owner: bool = field(default=False, init=False)
+    """True once the contender has acquired the lock. It is not reset by a release."""
+    _node_wait: LockWait | None = field(default=None, init=False)
+    _has_waited: bool = field(default=False, init=False)
+    taken: ClassVar[type[LockTimeout]] = LockTaken
+    """The exception class for a wait that timed out although the cluster was responding."""
+    asks_after_wait: ClassVar[bool] = False
+    """True if a wait whose time is up is followed by `enter(tries_once=True)` on the same contender (`waiting.py`)."""
+    advice: ClassVar[str] = "use a separate session for each task, as client.read_lock and client.semaphore do"
+
+    def __attrs_post_init__(self) -> None:
+        self.key = contender_key(self.prefix, self.lease_deadline.lease)
+
+    def held_keys(self) -> list[bytes]:
+        """Return the owner's key in a list, for the report of a lost session. The list is empty while still waiting."""
+        return [self.owner_key] if self.is_owner else []
+
+    def clone(self, lease_deadline: LeaseDeadline) -> Contender:
+        """Return a fresh contender with the same name and options, whose key uses the given lease."""
+        return Contender(
+            lease_deadline,
+            self.name,
+            self.prefix,
+            self.kind,
+            self.value,
+            self.permits,
+            self.lost,
+            given_name=self.given_name,
+            is_exclusive=self.is_exclusive,
+        )
+
+    def renamed(self, name: Key) -> Contender:
+        """Return a copy of this template contender for another lock name, keeping its kind and options."""
+        title = self.name.removesuffix(_quoted(self.given_name)) + _quoted(name)
+        prefix = _prefix_of(name) + self.prefix.removeprefix(_prefix_of(self.given_name))
+        return evolve(self, name=title, prefix=prefix, given_name=name)
+
+    @property
+    def fences_by_default(self) -> bool:
+        """True if the writes in the holder's block carry its fence without `fence=`."""
+        return True
+
+    @property
+    def has_waited(self) -> bool:
+        """True once a node has reported that other contenders are ahead of this one."""
+        return self._has_waited or (self._node_wait is not None and self._node_wait.is_queued)
+
+    @property
+    def may_have_work(self) -> bool:
+        """True if a queue item or a job run may have been taken, which counts as failed unless `leave` undoes that."""
+        return False
+
+    @property
+    def owner_key(self) -> bytes:
+        """The key whose create revision is the fencing token. For a lock, this is the contender's own key."""
+        return self.key
+
+    @property
+    def rivals(self) -> tuple[bytes, ...]:
+        """The key prefixes under which an older contender blocks this one, such as `name/write/` for a reader."""
+        return rivals_of(self.prefix, self.kind)
+
+    def enter(self, *, tries_once: bool = False) -> Steps[bool]:
+        """Put the contender's key, wait until it owns the lock, and return True.
+
+        With `tries_once`, return False instead of waiting. Raises `SessionLost`, or the exception class in `lost` if
+        the key is deleted during the wait. Whatever the outcome, the caller must run `leave` to remove the key.
+        """
+        put = requests.queue_and_wait(
+            self.key, self.value, self.lease_deadline.lease, self.kind, self.permits, tries_once
+        )
+        self._node_wait = put.lock_wait
+        status: LockStatus = (yield from self.put(put, tries_once)).answer
+        while status.state == LockState.ABSENT:
+            # S26: the put may have found the key of an earlier lock, which was released in the background and whose
+            # delete is still in flight. Only a key that this put created is safe from that delete. So delete the
+            # key, and start again.
+            yield from self.remove_up_to(status.revision, tries_once)
+            status = (yield from self.put(put, tries_once)).answer
+        self.create_revision = status.create_revision
+        while status.state == LockState.QUEUED:
+            # The request ended before the lock was granted, for example because the connection broke. The key keeps its
+            # place in the queue, so just resume the wait.
+            again = requests.lock_wait(self.key, self.create_revision, self.kind, self.permits, tries_once)
+            self._node_wait = again.lock_wait
+            self._has_waited = True
+            status = (yield from self.send(again, tries_once)).answer
+        if status.state == LockState.OWNED:
+            return True
+        if status.state == LockState.BEHIND:
+            self._has_waited = True
+            return False
+        raise self.key_deleted()
+
+    def leave(self) -> Steps[object]:
+        """Delete the contender's key.
+
+        If its put is still in flight, the put is applied before this delete, or never.
+        """
+        return remove_key(self.key, self.lease_deadline.lease)
+
+    def release(self) -> Request[None]:
+        """Return the request that deletes the holder's key, for a background release that does not await the response.
+
+        S26: this delete may arrive after the session has put the same key again for its next lock. The delete is fenced
+        by the create revision, so it cannot remove a newer key, and `enter` replaces the old key instead of reusing it.
+        """
+        self.lease_deadline.has_released_early = True
+        return requests.delete_key(self.key, KeyFence(self.key, self.create_revision))
+
+    def watch_key(self) -> Steps[str]:
+        """Wait until the holder's key is deleted, re-created or loses its lease, and return the reason (S25)."""
+        since = self.create_revision + 1
+        while True:
+            # Watch the holder's key for puts as well as deletes, because a put can detach the key from its lease. The
+            # cluster allows that for the key of a worker that holds a queue item, and below cluster version 6 for the
+            # key of any lock.
+            yield AwaitChange(self.owner_key, since)
+            read = requests.range_(self.owner_key, {"keys_only": True}, 0)
+            found = (yield from call_with_lease(self.lease_deadline, read)).answer
+            if not found.kvs or found.kvs[0].create_revision != self.create_revision:
+                return "its key was deleted"
+            if found.kvs[0].lease != self.lease_deadline.lease:
+                # S27: the key has lost its lease, but the cluster accepts its fence for as long as the key exists, and
+                # a thread may stay in its block for a long time. So delete the key now. If this fails, `leave` deletes
+                # it later.
+                delete = requests.delete_key(self.owner_key, KeyFence(self.owner_key, self.create_revision))
+                with suppress(CoordError):
+                    yield from call(delete, _DELETE_TIMEOUT_S)
+                return "its key was overwritten by a put without its lease"
+            since = found.header.revision + 1
+
+    def proclaim(self, value: bytes) -> Steps[Revision]:
+        """Change the value of the leader's key, and return the revision. Raises `FenceLost` if the key was deleted."""
+        # The put is fenced. Otherwise it could re-create a deleted key, which would queue behind the next leader.
+        put = requests.put(self.key, value, 0, False, False, True, KeyFence(self.key, self.create_revision))
+        reply = yield from call_until_lost(self, put)
+        self.value = value
+        return reply.answer.header.revision
+
+    def find_owner(self) -> Steps[KeyValue | None]:
+        """Return the oldest contender's key if contenders ahead of this one hold all the permits, or else None."""
+        options: RangeOptions = {"sort_target": SortTarget.CREATE, "sort_order": SortOrder.ASCEND}
+        _, _, found = yield from self.read_contenders(options, self.permits, keys_only=False)
+        ahead = list(takewhile(lambda kv: kv.key != self.key, sorted(found, key=lambda kv: kv.create_revision)))
+        return ahead[0] if len(ahead) >= self.permits else None
+
+    def describe_owner(self) -> Steps[str]:
+        """Return a description of who holds the lock, for an error message, or an empty string if nobody is ahead."""
+        if (owner := (yield from self.find_owner())) is None:
+            return (yield from self._describe_other_kind()) if self.has_waited else ""
+        key = owner.key.decode("utf-8", "backslashreplace")
+        text = f"it is held under the key {key}{f' with the value {owner.value[:100]!r}' if owner.value else ''}"
+        with suppress(ApiError, ClientError):
+            reply = yield from self.send(requests.lease_time_to_live(owner.lease, False), tries_once=True)
+            if reply.answer.holder is not None:
+                return f"{text}; its holder is {printable(str(reply.answer.holder))}"
+        return text
+
+    def _describe_other_kind(self) -> Steps[str]:
+        """Describe a holder of another kind of lock with the same name, or with fewer permits. Else return "".
+
+        The keys under this contender's prefix show neither, so this asks the node, which knows all kinds and permits.
+        """
+        with suppress(ApiError):
+            question = admin_locks.holder(name_of(self.prefix, self.kind)[:-1])
+            first = (yield from self.send(question, tries_once=True)).answer
+            if first is not None and first.key != self.key:
+                holder = f"; its holder is {printable(str(first.lease.holder))}" if first.lease.holder else ""
+                key = first.key.decode("utf-8", "backslashreplace")
+                if self.permits > 1 and prefix_of(first.key) == self.prefix:
+                    why = f"a holder or an earlier waiter allows fewer than {self.permits} permits"
+                    return f"{why}, and it is held under the key {key}{holder}"
+                return f"it is held as another kind of lock, under the key {key}{holder}"
+        return ""
+
+    def is_fenced_off(self, error: BaseException | None) -> bool:
+        """Return whether `error` is, or contains, a `FenceLost` for this contender's own fence."""
+        if isinstance(error, BaseExceptionGroup):
+            return any(map(self.is_fenced_off, error.exceptions))
+        return isinstance(error, FenceLost) and error.details[:2] == (self.owner_key, self.create_revision)
+
+    def remove_up_to(self, revision: int, tries_once: bool) -> Steps[None]:
+        """Delete the contender's key if it was created at or before `revision`.
+
+        The condition protects a newer key, because this delete may itself be applied late if the caller gives up
+        waiting.
+        """
+        is_old = create_revision(self.key) < revision + 1
+        yield from self.send(requests.txn([is_old], [op.delete(self.key)], []), tries_once)
+
+    # -- helpers that send requests, also used by subclasses
+
+    def read_contenders(
+        self, options: RangeOptions, needed: int, *, keys_only: bool, tries_once: bool = True
+    ) -> Steps[tuple[int, RangeResponse, list[KeyValue]]]:
+        """Read this contender's key, and at least `needed` contenders under each prefix in `rivals`, if there are any.
+
+        All are read in one transaction. Return its revision, the response for this contender's key, and the contenders.
+        """
+        limit = needed
+        while True:
+            gets = [op.get(self.key, keys_only=True), *self._gets(options, limit, keys_only=keys_only)]
+            reply = yield from self.send(requests.txn([], gets, []), tries_once)
+            own, *pages = [one for one in reply.answer.responses if isinstance(one, RangeResponse)]
+            found = [
+                [kv for kv in page.kvs if is_contender(prefix, kv)]
+                for prefix, page in zip(self.rivals, pages, strict=True)
+            ]
+            if all(len(some) >= needed or not page.more for some, page in zip(found, pages, strict=True)):
+                return reply.answer.header.revision, own, [kv for some in found for kv in some]
+            limit *= _GROWTH
+
+    def _gets(self, order: RangeOptions, limit: int, *, keys_only: bool) -> list[Operation]:
+        options = order.copy()
+        gets = []
+        for start, end in map(interval_of, self.rivals):
+            options |= {"range_end": end, "limit": limit, "keys_only": keys_only}
+            gets.append(op.get(start, **options))
+        return gets
+
+    def key_deleted(self) -> OwnershipLost:
+        """Return the error to raise when the contender's key was deleted while it was waiting for the lock."""
+        return self.lost(
+            f"{self.name} cannot be acquired: this client's key in the queue of waiters was deleted while it was "
+            "waiting"
+        )
+
+    def put(self, request: Request[Answer], tries_once: bool) -> Steps[Reply[Answer]]:
+        """Send a write that needs the lease. Raises `SessionLost` if the cluster has ended the lease."""
+        try:
+            return (yield from self.send(request, tries_once))
+        except NotFound:
+            self.lease_deadline.note_ended()
+            self.lease_deadline.check()
+            raise
+
+    def send(self, request: Request[Answer], tries_once: bool) -> Steps[Reply[Answer]]:
+        """Send a request under the session's lease, and retry it through outages unless `tries_once` is set."""
+        if tries_once:
+            return call_with_lease(self.lease_deadline, request, waits_out_outage=False)
+        return call_until_lost(self, request)
+
+
+def _prefix_of(name: Key) -> bytes:
+    try:
+        return key_bytes(name) + b"/"
+    except TypeError:
+        raise wrong_type("name", "str or bytes", name) from None
+
+
+def _quoted(name: Key) -> str:
+    return repr(name if isinstance(name, str) else name.decode("utf-8", "backslashreplace"))
+
+
+def lock_of(lease_deadline: LeaseDeadline, name: Key, value: bytes = b"") -> Contender:
+    """Return a contender for a lock."""
+    prefix = _prefix_of(name)
+    return Contender(
+        lease_deadline, f"lock {_quoted(name)}", prefix, _PLAIN, value_bytes(value), given_name=name, is_exclusive=True
+    )
+
+
+def election_of(lease_deadline: LeaseDeadline, name: Key, value: bytes) -> Contender:
+    """Return a candidate of an election."""
+    prefix = _prefix_of(name)
+    title = f"election {_quoted(name)}"
+    return Contender(lease_deadline, title, prefix, int(LockKind.ELECTION), value_bytes(value), lost=LeadershipLost)
+
+
+def semaphore_of(lease_deadline: LeaseDeadline, name: Key, permits: int, value: bytes = b"") -> Contender:
+    """Return a contender for one of the permits of a semaphore."""
+    if integer(permits, "permits") < 1:
+        raise ValueError(f"a semaphore must have at least 1 permit, but permits is {permits}")
+    prefix = _prefix_of(name)
+    return Contender(
+        lease_deadline, f"semaphore {_quoted(name)}", prefix, _PLAIN, value_bytes(value), permits, given_name=name
+    )
+
+
+def read_lock_of(lease_deadline: LeaseDeadline, name: Key, value: bytes = b"") -> Contender:
+    """Return a contender for the read (shared) side of a read-write lock."""
+    prefix = _prefix_of(name)
+    return Contender(
+        lease_deadline,
+        f"read lock {_quoted(name)}",
+        prefix + READ,
+        int(LockKind.READ),
+        value_bytes(value),
+        given_name=name,
+    )
+
+
+def write_lock_of(lease_deadline: LeaseDeadline, name: Key, value: bytes = b"") -> Contender:
+    """Return a contender for the write (exclusive) side of a read-write lock."""
+    prefix = _prefix_of(name)
+    return Contender(
+        lease_deadline,
+        f"write lock {_quoted(name)}",
+        prefix + WRITE,
+        int(LockKind.WRITE),
+        value_bytes(value),
+        given_name=name,
+        is_exclusive=True,
+    )

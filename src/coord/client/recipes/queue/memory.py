@@ -1,0 +1,158 @@
+"""The state that all queues of one client share, such as the leader's time and the source of item ids. No I/O."""
+
+from __future__ import annotations
+
+import math
+import time
+from collections.abc import Callable, Iterator
+from itertools import count
+from random import Random
+from typing import Any, Final, Protocol
+from weakref import WeakValueDictionary
+
+from attrs import define, field
+
+from coord.client.admin import locks
+from coord.client.clock import Clock
+from coord.client.leader_clock import LeaderClock
+from coord.client.recipes.lease.deadline import LeaseDeadline
+from coord.client.recipes.queue.offer import Candidates
+from coord.client.requests import Request
+from coord.client.steps import Steps
+from coord.client.work_keys.catalog import declare_queue
+from coord.client.work_keys.queue_keys import HELD_OWNER, SET_ASIDE, delayed_id, timed_id
+from coord.errors import PermissionDenied
+
+Ask = Callable[[Request[Any]], Steps[Any]]
+"""A function that sends a request and returns its response. It is a parameter, because callers differ in how they retry
+during an outage."""
+_CLOCK_KEPT_S: Final = 30.0
+_DECLARED_KEPT_S: Final = 60.0
+"""A client remembers for this many seconds that it has registered a queue in the catalog. So if somebody deletes the
+queue's catalog marker, the first use after this time restores it."""
+
+
+@define(eq=False)
+class Suspect:
+    """A running claim on an item that may have crashed its earlier workers.
+
+    The client's other claims wait for it, but only for a limited time.
+    """
+
+    lease_deadline: LeaseDeadline
+    taken_at: float
+
+
+@define(eq=False)
+class ExpiringKeys:
+    """A set of keys, each of which expires after its own time."""
+
+    _until: dict[bytes, float] = field(factory=dict)
+
+    def keep(self, key: bytes, now: float, seconds: float) -> None:
+        """Add `key` to the set for `seconds` from `now`, and drop the keys that have expired."""
+        self._until = {one: at for one, at in self._until.items() if at > now} | {key: now + seconds}
+
+    def has(self, key: bytes, now: float) -> bool:
+        """Return whether `key` is in the set, and has not expired at `now`."""
+        return self._until.get(key, now) > now
+
+
+@define(eq=False)
+class QueueState:
+    """The state that all queue objects of one client share.
+
+    It needs no lock, because only recipe steps use it, and they all run on one thread.
+    """
+
+    clock: Clock
+    random: Random
+    unix_time: Clock
+    user: str = ""
+    """The client's user name, or an empty string if it has none configured."""
+    candidates: Candidates = field(factory=Candidates)
+    suspect: Suspect | None = None
+    immovable: ExpiringKeys = field(factory=ExpiringKeys)
+    """The keys of items to skip for a while. They are too large for any request to move, because the nodes' request
+    size limit was lowered after they were put."""
+    in_order: ExpiringKeys = field(factory=ExpiringKeys)
+    """The prefixes of busy queues in which a recent read found many claimed items, each with a live owner. The next
+    reads of such a queue only count the claimed items and their owners, instead of listing them."""
+    full: ExpiringKeys = field(factory=ExpiringKeys)
+    """The prefixes of queues whose storage quota recently rejected a write. To need no extra space, workers claim their
+    items without creating records of attempts."""
+    resting: ExpiringKeys = field(factory=ExpiringKeys)
+    """The prefixes of queues from which this client briefly takes no items. This pause replaces the delay of an item
+    that failed or was handed back, when the queue's storage quota had no room to record that delay."""
+    searches: WeakValueDictionary[tuple[bytes, int], Any] = field(factory=WeakValueDictionary)
+    """The `SharedSearch` of each queue on which claims are waiting (`shared_search.py`)."""
+    _declared: set[bytes] = field(factory=set)
+    _declared_until: float = -math.inf
+    _last_us: int = 0
+    _leader_clock: LeaderClock = field(factory=lambda: LeaderClock(_CLOCK_KEPT_S))
+
+    def now_s(self, prefix: bytes, ask: Ask) -> Steps[float]:
+        """Return an estimate of the leader's Unix time, which may be slightly low.
+
+        Delays use this time, so that a wrong clock on the client's host does not affect them (S50).
+        """
+        if self._leader_clock.is_stale(began := self.clock()):
+            try:
+                now_s = (yield from ask(locks.locks(prefix + HELD_OWNER))).now_ms / 1000
+            except PermissionDenied:
+                now_s = self.unix_time()
+            self._leader_clock.note(now_s, began, self.clock())
+        return self._leader_clock.unix_s(self.clock())
+
+    def declare(self, prefix: bytes, ask: Ask) -> Steps[None]:
+        """Register the queue in the cluster's catalog, unless this client has done so recently.
+
+        For a set-aside queue, this registers the queue that it belongs to.
+        """
+        if self.clock() >= self._declared_until:
+            self._declared = set()
+            self._declared_until = self.clock() + _DECLARED_KEPT_S
+        if prefix not in self._declared:
+            # Mark the queue as registered before sending the request, so that a thousand concurrent puts do not each
+            # send one.
+            self._declared.add(prefix)
+            is_declared = False
+            try:
+                of_queue = prefix[:-1].removesuffix(b"/" + SET_ASIDE[:-1]) + b"/"
+                is_declared = yield from declare_queue(of_queue, self.user, ask)
+            finally:
+                if not is_declared:
+                    self._declared.discard(prefix)
+
+    def new_ids(self) -> Iterator[bytes]:
+        """Yield candidate ids for a new item without end; the caller stops at the first unused one.
+
+        The ids are based on the time, and those of one client always increase.
+        """
+        for spread in self._spreads():
+            self._last_us = max(self._last_us + 1, int(self.unix_time() * 1e6)) + spread
+            yield timed_id(self._last_us)
+
+    def delayed_ids(self, now_s: float, delay_s: float) -> Iterator[bytes]:
+        """Yield candidate ids for an item that is due `delay_s` after `now_s`; the caller stops at an unused one."""
+        return (delayed_id(now_s + self._leader_clock.error_s + delay_s, spread) for spread in self._spreads())
+
+    def _spreads(self) -> Iterator[int]:
+        # Yield random offsets from a range that grows with each collision. A million items may be due at the same time,
+        # and with consecutive ids each would have to try the ids of all the others.
+        return (self.random.randrange(16 ** min(tries, 6)) for tries in count())
+
+
+class _Driver(Protocol):
+    # The state is stored on the driver, and not in a `WeakKeyDictionary` of drivers. Its clock refers to the event
+    # loop, which refers to the driver, so such an entry would never be freed.
+    recipe_states: dict[type, Any]
+
+
+def state_of(driver: _Driver, clock: Clock, random: Random, user: str) -> QueueState:
+    """Return the client's `QueueState`, creating it on first use.
+
+    It belongs to the client and not to a queue object, because programs often create a new queue object for each item.
+    """
+    states: dict[type, QueueState] = driver.recipe_states
+    return states.get(QueueState) or states.setdefault(QueueState, QueueState(clock, random, time.time, user))
