@@ -15,17 +15,8 @@ from importlib import import_module
 
 FOR_TESTS = {"connect": {"random", "dial", "clock"}, "connect_sync": {"random", "clock"}}
 PLUMBING = {
-    "BlockingSession.dependents",
-    "BlockingSession.driver",
-    "BlockingSession.lease_deadline",
-    "Claimant.leave",
     "Pages.cursor",
     "Pages.fetch",
-    "Session.clone",
-    "Session.dependents",
-    "Session.driver",
-    "Session.lease_deadline",
-    "Session.nursery",
 }
 """Members that only coord's own modules use, and that the reference omits, although they have no underscore."""
 

@@ -115,8 +115,8 @@ def test_the_tested_errors_include_every_class_of_the_module() -> None:
 def test_a_write_that_may_be_applied_shares_only_its_code_with_a_refusal(kind: Any, code: Code) -> None:
     refusal = errors.ApiError.from_wire([str(code), "text", []])
     assert type(refusal).__name__ == code
-    assert kind("text").to_wire() == [str(code), "text", [kind.__name__]]
-    assert type(errors.ApiError.from_wire(kind("text").to_wire())) is kind
+    assert kind("text")._to_wire() == [str(code), "text", [kind.__name__]]
+    assert type(errors.ApiError.from_wire(kind("text")._to_wire())) is kind
 
 
 def test_no_error_inherits_from_one_that_promises_more() -> None:
@@ -146,7 +146,7 @@ def test_a_subclass_of_a_program_survives_pickling(way: Callable[[Any], Any]) ->
 def test_details_and_code_survive_pickling(way: Callable[[Any], Any]) -> None:
     error = errors.Compacted("gone", 17, code=Code.ABORTED)
     travelled = way(error)
-    assert (travelled.compact_revision, travelled.code, travelled.to_wire()) == (17, Code.ABORTED, error.to_wire())
+    assert (travelled.compact_revision, travelled.code, travelled._to_wire()) == (17, Code.ABORTED, error._to_wire())
 
 
 class FailsToUnpickle(Exception):

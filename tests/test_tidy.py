@@ -382,7 +382,7 @@ def test_the_blocking_client_loads_no_trio() -> None:
     assert not loaded_by("import coord.client.sync.client") & {"trio", "lmdb", "structlog", "asyncio"}
     assert not loaded_by("import coord; coord.connect_sync") & {"trio", "lmdb", "structlog", "asyncio"}
     # The same holds for the recipes, and for the commands that use them.
-    recipes = [module.name for module in MODULES if re.fullmatch(r"client\.recipes\.[\w.]+\.sync", module.name)]
+    recipes = [module.name for module in MODULES if module.name.startswith("client.recipes.")]
     assert len(recipes) >= 10
     commands = [
         "cli.commands.locks.lock",
@@ -474,13 +474,15 @@ def test_only_a_held_lock_writes_its_own_fields() -> None:
                 yield from [node.value] if isinstance(node.value, ast.Attribute) else []
 
     of_held = {node.attr for kind in kinds.values() if is_held(kind) for node in written(ast.walk(kind))}
-    assert {"_why_lost", "_entered", "_is_overdue"} <= of_held
+    assert {"why_lost", "entered", "is_overdue"} <= of_held
     wrong = [
         f"{module.at(node)}: {ast.unparse(node)}"
         for module in MODULES
         if module.package in {"client", "cli", "tools"}
         for node in written(module.nodes)
-        if node.attr in of_held and re.match("_[a-z]", node.attr) and ast.unparse(node.value) != "self"
+        if node.attr in of_held and (owner := ast.unparse(node.value)) != "self"
+        # Other classes have a `why_lost` too, so a public field counts only under the usual names of a lock.
+        if re.match("_[a-z]", node.attr) or re.search(r"(held|inner|outer|twin|partition)(\(.*\))?$", owner)
     ]
     assert not wrong, "\n".join(wrong)
 

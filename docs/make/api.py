@@ -15,19 +15,6 @@ from typing import Any, Final, NewType, ParamSpec, TypeVar
 WIDTH: Final = 100
 _RULE: Final = re.compile(r" \((?:S|law )\d+(?:, S\d+)*\)")
 """A rule of `docs/internals/rules.md`, which says nothing to users."""
-INTERNAL: Final = frozenset(
-    {
-        "BlockingWatch.header",
-        "BlockingWatch.next_or_none",
-        "BlockingWatch.start",
-        "clone",
-        "begin",
-        "reset_after_fork",
-        "Session.claim",
-    }
-    | {"mark_released", "mark_held", "end", "has_failed", "leave", "loss_error", "to_wire", "was_closed", "watch_key"}
-)
-"""Methods that coord's own modules call on each other's objects."""
 OPAQUE: Final = frozenset({"Compare", "Op", "Operation", "Pages"})
 """Types whose fields say nothing to users."""
 _NAME: Final = re.compile(r"\b(?:\w+\.)?[A-Z]\w+")
@@ -90,8 +77,7 @@ def members(kind: type) -> dict[str, Any]:
     for base in reversed(kind.__mro__):
         if base.__module__.startswith("coord."):
             for name, value in vars(base).items():
-                is_public = not name.startswith("_") and INTERNAL.isdisjoint((name, f"{kind.__name__}.{name}"))
-                if is_public and (isinstance(value, property) or inspect.isfunction(value)):
+                if not name.startswith("_") and (isinstance(value, property) or inspect.isfunction(value)):
                     found[name] = _with_context_of(kind, value)
     return found
 

@@ -63,7 +63,7 @@ class Cluster:
     _leases_granted: int = 0
 
     def __attrs_post_init__(self) -> None:
-        self.apply(encode_entry(EntryKind.CLUSTER, None, encode([CLUSTER, self.clients_max, [_MEMBER.to_wire()]])))
+        self.apply(encode_entry(EntryKind.CLUSTER, None, encode([CLUSTER, self.clients_max, [_MEMBER._to_wire()]])))
 
     def apply(self, entry: bytes) -> ApplyResult:
         """Apply an entry, and send its events to the watches."""
@@ -110,7 +110,7 @@ class Cluster:
         if method in (Method.SESSION_LOST, Method.REVISION_SEEN):  # a node only logs these reports
             return None
         if method == Method.MEMBER_LIST:  # after an answer with an old revision, a client checks for a rollback
-            return [_MEMBER.to_wire()]
+            return [_MEMBER._to_wire()]
         if method == Method.LOCKS:  # only real nodes list locks; a wait that has timed out then names no holder
             raise PermissionDenied("etcdserver: permission denied")
         assert method == Method.LEASE_KEEP_ALIVE, method
@@ -195,7 +195,7 @@ class Connection:
                     result = [decode(payload)] if is_done else [None, decode(payload.removeprefix(NULL))]
                     self._replies.append([one, revision, *result])
                 return
-        self._replies += [[one, 0, None, refusal.to_wire()] for one in ids]
+        self._replies += [[one, 0, None, refusal._to_wire()] for one in ids]
 
     def _answer(self, number: int, method: int, arguments: list[Any]) -> None:
         cluster = self.cluster
@@ -206,7 +206,7 @@ class Connection:
         if method == Method.WATCH_CANCEL:
             self.watches.pop(arguments[0], None)
         elif cluster.mode is not Mode.SERVING:
-            self._replies.append([number, 0, None, no_leader().to_wire()])
+            self._replies.append([number, 0, None, no_leader()._to_wire()])
         elif method == Method.WATCH_CREATE:
             start = arguments[2] or revision + 1
             watch_id = arguments[3]
@@ -223,7 +223,7 @@ class Connection:
             try:
                 self._replies.append([number, revision, cluster.read(method, arguments)])
             except ApiError as error:
-                self._replies.append([number, revision, None, error.to_wire()])
+                self._replies.append([number, revision, None, error._to_wire()])
 
     def _wait(self, number: int, wait: LockWait) -> None:
         state = self.cluster.lock_state(wait)

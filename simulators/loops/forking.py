@@ -13,7 +13,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 
 from coord.client.core.calls import Call
-from coord.client.recipes.locks.lock.aio import Lock
+from coord.client.recipes.lock.lock import Lock
 from coord.errors import ClientClosed
 from coord.protocol.ops import Op
 from simulators.loops.world import Owner, World

@@ -200,7 +200,7 @@ MUTANTS: Final = (
     _mutant(
         "repeat a release without its guard",
         "S26",
-        ("coord.client.recipes.lease.holder", "self.lease, delete.fence)", "self.lease)"),
+        ("coord.client.recipes.lease.keys", ".lease, delete.fence)", ".lease)"),
         setting="a_repeated_release_frees_no_holder",
         seeds_max=5,
     ),
@@ -233,7 +233,7 @@ MUTANTS: Final = (
     _mutant(
         "give up a release that failed",
         "S26",
-        ("coord.client.recipes.lease.holder", "if not isinstance(error, FenceLost | ClientClosed):", "if False:"),
+        ("coord.client.recipes.lease.keys", "if not isinstance(error, FenceLost | ClientClosed):", "if False:"),
         setting="a_release_outlasts_an_outage",
         seeds_max=5,
     ),
@@ -241,9 +241,9 @@ MUTANTS: Final = (
         "return before the contender's key is gone",
         "S26",
         (
-            "coord.client.recipes.lease.holder",
-            "await run(self.driver, remove_keys(claimants), timeout_s or self.driver.cleanup_timeout_s, when_sent)",
-            "self.nursery.start_soon(self._retry_delete, claimants[0])",
+            "coord.client.recipes.lease.keys",
+            "await run(self._driver, remove_keys(users), timeout_s or self._driver.cleanup_timeout_s, when_sent)",
+            "self._nursery.start_soon(self._retry_delete, users[0])",
         ),
         setting="a_wait_that_times_out_leaves_no_key",
         seeds_max=5,
@@ -252,8 +252,8 @@ MUTANTS: Final = (
         "leave the contender's key to its lease",
         "S26",
         (
-            "coord.client.recipes.lease.holder",
-            "await run(self.driver, remove_keys(claimants), timeout_s or self.driver.cleanup_timeout_s, when_sent)",
+            "coord.client.recipes.lease.keys",
+            "await run(self._driver, remove_keys(users), timeout_s or self._driver.cleanup_timeout_s, when_sent)",
             "pass",
         ),
         setting="owners",

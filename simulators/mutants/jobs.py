@@ -33,7 +33,7 @@ MUTANTS: Final = (
         "None and self.job.at_most_once",
         "None and False",
     ),
-    _mutant("delete an item after an error", "is lost", "workers.queue.claim", "if error is None:", "if True:"),
+    _mutant("delete an item after an error", "is lost", "queue.claim", "if error is None:", "if True:"),
     Mutant(
         "claim an item that has an owner",
         "recipes",
@@ -53,14 +53,14 @@ MUTANTS: Final = (
     _mutant(
         "free a partition before its work has ended",
         "still works on it",
-        "workers.partitions.aio",
+        "partitions",
         "owned.pop(one)._ask_to_stop(MOVED)",
         "owned[one]._ask_to_stop(MOVED); await run(driver, worker.give_up(owned.pop(one)))",
     ),
     _mutant(
         "keep more partitions than the share",
         "the shares are",
-        "workers.partitions.steps",
+        "partitions",
         "[: share.counts[self.lease_deadline.lease]]",
         "",
     ),
@@ -75,7 +75,7 @@ MUTANTS: Final = (
     _mutant(
         "time a delay by the host's own clock",
         "before its delay was over",
-        "workers.queue.state",
+        "queue.memory",
         ".now_ms / 1000",
         ".now_ms and self.unix_time()",
         "S50",
@@ -83,7 +83,7 @@ MUTANTS: Final = (
     _mutant(
         "take a copy without a lease for an owner",
         "the shares are",
-        "workers.partitions.steps",
+        "partitions",
         "for kv in owners if kv.lease}",
         "for kv in owners}",
         "S51",

@@ -8,11 +8,10 @@ from attrs import evolve
 
 from simulators.mutants.hunt import Mutant, Patch, SeedResult
 
-_LOCKS: Final = "coord.client.recipes.locks."
+_LOCKS: Final = "coord.client.recipes."
 _ACQUISITION: Final = _LOCKS + "lock.acquisition"
 _REENTRY: Final = _LOCKS + "lock.reentry"
-_WAITING: Final = "coord.client.recipes.waiting"
-_POOL: Final = _LOCKS + "session_pool.aio"
+_RUNNER: Final = "coord.client.recipes.runner"
 _REAL_NODES: Final = "real nodes"
 
 
@@ -30,16 +29,16 @@ MUTANTS: Final = (
     _mutant(
         "give an inner block all names of the outer",
         "S27",
-        Patch(_REENTRY, "outer._contenders if _name_of(one) in names]", "outer._contenders]"),
+        Patch(_REENTRY, "outer.contenders if _name_of(one) in names]", "outer.contenders]"),
         "the inner block has",
     ),
     _mutant(
         "remove the key at the end of an inner block",
         "S25",
         Patch(
-            _LOCKS + "lock.ownership",
-            "self._scope.leave()\n            return False",
-            "self._scope.leave()\n            return await session.leave(self._contender)",
+            _LOCKS + "lock.held",
+            "self.scope.leave()\n            return False",
+            "self.scope.leave()\n            return await session.keys.delete(self.contender)",
         ),
         "a key is gone",
     ),
@@ -65,7 +64,7 @@ MUTANTS: Final = (
     _mutant(
         "go on with a try that all endpoints refuse",
         "S26",
-        Patch(_WAITING, "REFUSED_S: Final = 1.2", "REFUSED_S: Final = 60"),
+        Patch(_RUNNER, "REFUSED_S: Final = 1.2", "REFUSED_S: Final = 60"),
         "a refused try has passed its bound",
         on="kill",
     ),
@@ -91,32 +90,32 @@ MUTANTS: Final = (
     _mutant(
         "close a client without telling its holders",
         "S24",
-        Patch(_POOL, "session._give_up(CLIENT_CLOSED)", "self.keepalive.discard(session)"),
+        Patch(_ACQUISITION, "session.give_up(CLIENT_CLOSED)", "self.keepalive.discard(session)"),
         "a holder does not know",
     ),
     _mutant(
         "leave the locks of a closed client to their leases",
         "S26",
-        Patch(_POOL, "nursery.start_soon(session._revoke, session.lease)", "pass"),
+        Patch(_ACQUISITION, "nursery.start_soon(session.revoke, session.lease)", "pass"),
         "keeps the next one waiting",
     ),
     _mutant(
         "revoke a lost lease under its blocks",
         "S24",
-        Patch(_LOCKS + "lease.aio", "        if self._claims:\n", "        if False:\n"),
+        Patch(_LOCKS + "lease.holder", "        if self.keys.reservations:\n", "        if False:\n"),
         "a key is gone",
         on="hold back",
     ),
     _mutant(
         "keep the name of a lost acquired lock",
         "S25",
-        Patch(_ACQUISITION, "held._session.nursery.start_soon(self._release_lost, held._session)", "pass"),
+        Patch(_ACQUISITION, "held.session.nursery.start_soon(self._release_lost, held.session)", "pass"),
         "ValueError",
     ),
     _mutant(
         "count a release as a loss",
         "S24",
-        Patch(_ACQUISITION, "held._is_released or ", ""),
+        Patch(_ACQUISITION, "held.is_released or ", ""),
         "locks_lost is not",
     ),
 )

@@ -9,7 +9,7 @@ from simulators.mutants.hunt import Mutant, Patch
 
 __all__ = ["MUTANTS", "hunt"]
 
-_LEASE: Final = "coord.client.recipes.locks.lease."
+_LEASE: Final = "coord.client.recipes.lease."
 _SCENARIO: Final = "a_holder_takes_its_margin_to_stop"
 
 MUTANTS: Final = (
@@ -26,10 +26,10 @@ MUTANTS: Final = (
         "S24",
         (
             Patch(
-                _LEASE + "aio",
+                _LEASE + "holder",
                 "        self._ended.set()\n",
                 "        self._ended.set()\n"
-                "        if self._margin_s and not self._is_closed:\n"
+                "        if self.margin_s and not self._is_closed:\n"
                 "            self._keepalive.revocations.add(self.lease)\n",
             ),
         ),

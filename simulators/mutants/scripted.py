@@ -86,7 +86,7 @@ MUTANTS: Final = (
         "keep the lock of a dropped generator",
         "S26",
         _ASYNCIO + "test_a_generator_that_ends_in_another_task_releases_its_lock_and_does_not_cancel_the_first_task",
-        ("coord.client.recipes.locks.lock.block_scope", "if not is_in_async_generator():", "if True:"),
+        ("coord.client.recipes.lock.held", "if not is_in_async_generator():", "if True:"),
     ),
     _mutant(
         "start on a partition that only the watch has reported",

@@ -172,7 +172,7 @@ def state_of(cluster: Cluster, name: str) -> dict[str, Any]:
             lease: (one.name, one.user, one.address) for lease in leases if (one := machine.lease_holder(lease))
         },
         "cluster": machine.cluster_id,
-        "members": sorted(member.to_wire() for member in machine.members.values()),
+        "members": sorted(member._to_wire() for member in machine.members.values()),
         "clients": machine.client_count,
         "alarms": sorted(machine.alarms),
         "keys": [decode_trusted(pair) for pair in map(machine.get, keys) if pair],

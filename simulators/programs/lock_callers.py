@@ -14,7 +14,7 @@ from attrs import define, field
 
 import coord
 from coord.client.client import Client
-from coord.client.recipes.lock.held import Asker
+from coord.client.recipes.lock.contender import Asker
 from coord.client.recipes.session import Session
 from coord.errors import CoordError, LockTimeout, LockUnreachable, OwnershipLost
 from coord.loops.current import current_loop
@@ -163,7 +163,7 @@ class LockCaller:
         """Do what the bridge does for `acquire` and `release`, whose threads cannot run in virtual time."""
         context = self._context(use, use.kind, use.names, wait=use.wait)
         acquisition = context._begin(context._terms, Asker(use.task, is_acquire=True))
-        lock = await acquisition.__aenter__()
+        lock = context._kind(await acquisition.__aenter__())
         try:
             await self._hold(use, lock)
         finally:
@@ -175,7 +175,7 @@ class LockCaller:
         draw = self.randomness
         self.checks.enter(use, lock)
         ended = self._loop.event()
-        lock._add_end_callback(ended.set)
+        lock._held.add_end_callback(ended.set)
         try:
             if not use.is_acquire:
                 await draw.choice((self._enter_again, self._ask_for_own_name))(use, lock)
@@ -187,7 +187,7 @@ class LockCaller:
                 await self._client.put("effect/" + name, b"%d" % token, fence=fence)
             if use.is_acquire and draw.random() < 0.3:
                 use.is_broken = True
-                await self._client.delete(lock._contender.key, fence=lock)
+                await self._client.delete(lock._held.contender.key, fence=lock)
             with self._loop.within(draw.choice((0.0, 0.1, 0.6 if self.checks.witness.is_quiet else self.ttl_s))):
                 await ended.wait()
         finally:

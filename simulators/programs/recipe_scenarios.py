@@ -11,7 +11,7 @@ import trio
 import coord
 from coord.client import clock, op
 from coord.client.client import Client
-from coord.client.recipes.locks.lock.aio import Lock
+from coord.client.recipes.lock.lock import Lock
 from coord.client.recipes.session import Session
 from coord.errors import CoordError, LockLost, LockTimeout, LockUnreachable
 from coord.testing.cluster import Cluster
@@ -73,7 +73,9 @@ async def _cut_off_with_margin(cluster: Cluster, holder: str, *, heals: bool) ->
         async with cluster.client() as client, client.session(TTL_S, margin=margin_s) as session:
             with suppress(LockLost):
                 async with session.lock(LOCK) as lock:
-                    observer.enter(Belief(lock, LOCK, "lock", holder, margin=Margin(margin_s, session.lease_deadline)))
+                    observer.enter(
+                        Belief(lock, LOCK, "lock", holder, margin=Margin(margin_s, session._holder.lease_deadline))
+                    )
                     held.set()
                     try:
                         await trio.sleep_forever()
@@ -348,8 +350,8 @@ async def _suppressing(main: Callable[[], Awaitable[None]]) -> None:
 
 
 async def _until_renewed(session: Session) -> None:
-    before = session.lease_deadline.expires_at
-    while session.lease_deadline.expires_at == before:  # noqa: ASYNC110  # virtual time
+    before = session._holder.lease_deadline.expires_at
+    while session._holder.lease_deadline.expires_at == before:  # noqa: ASYNC110  # virtual time
         await trio.sleep(0.01)
 
 

@@ -58,7 +58,7 @@ class _Observer:
     recorded: set[tuple[int, str, str]] = field(factory=set)
 
     async def work(self, client: coord.Client, randomness: random.Random, job: str, run: coord.Run) -> None:
-        period = _period_of(cast("JobCaller", run._contender))
+        period = _period_of(cast("JobCaller", run._held.contender))
         if period in self.recorded:
             self.report.found.append(f"{period} is repeated after its late record")
         self.last_fence[period] = run.fence
@@ -73,12 +73,12 @@ class _Observer:
                         is_whole = False
                 await trio.sleep(randomness.choice((0.1, 0.3, 0.7, 1.3)) * TTL_S)
                 if randomness.random() < 0.1:  # the faults alone cost few sessions
-                    run._contender.lease_deadline.lose("the work has blocked the event loop")
+                    run._held.contender.lease_deadline.lose("the work has blocked the event loop")
         if randomness.random() < 0.2:
             await trio.lowlevel.checkpoint()
         if randomness.random() < 0.2 and run.is_lost:
             return
-        if not is_whole and not run._is_over:
+        if not is_whole and not run._held.is_over:
             # Work that returns while it has its lock has succeeded, whatever errors it has caught (docs/jobs.md).
             raise RuntimeError("a write has failed")
         is_in_time = trio.current_time() - began_at < LIMIT_S + 1e-6

@@ -52,11 +52,8 @@ from coord.client.core.counters import Counters
 from coord.client.fence import Fence
 from coord.client.header import Header
 from coord.client.pages import Pages
-from coord.client.recipes.lease.keys import Claimant
-from coord.client.recipes.lock.lock import AcquirableLock, BlockingOwnership
 from coord.client.recipes.lock.decorator import CurrentLock
-from coord.client.recipes.locks.lock.aio import LockContext
-from coord.client.recipes.locks.lock.ownership import Ownership
+from coord.client.recipes.lock.lock import AcquirableLock, BlockingOwnership, LockContext, Ownership
 from coord.client.recipes.views.discovery.state import Policy
 from coord.client.recipes.views.registration.checks import CheckFunction
 from coord.client.requests import Pairs, RangeOptions
@@ -100,7 +97,6 @@ __all__ = [
     "BlockingOwnership",
     "BlockingWatch",
     "CheckFunction",
-    "Claimant",
     "ClientListResponse",
     "Clock",
     "CloseClientsResponse",

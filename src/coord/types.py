@@ -194,7 +194,7 @@ class Holder:
         who = f"{self.name or 'a client'} (user {self.user})" if self.user else self.name or "a client"
         return f"{who} from {self.address}" if self.address else who
 
-    def to_wire(self) -> list[Any]:
+    def _to_wire(self) -> list[Any]:
         """Return the wire form, which is the rule `holder` in coord.cddl."""
         return [self.name, self.user, self.address, self.granted_ms]
 

@@ -17,8 +17,8 @@ class Driver:
 
 class Holder:
     def __init__(self, key):
-        self._key_fences = [KeyFence(key, 7)]
-        self._is_over = self._has_lost = False
+        self.key_fences = [KeyFence(key, 7)]
+        self.is_over = self.has_lost = False
 
     def loss_error(self):
         return LockLost("it is lost")
@@ -42,16 +42,16 @@ def begin_write(*holders):
 def test_the_client_refuses_no_write_because_a_block_has_ended_without_a_loss(is_normal, has_lost):
     holder = Holder(b"a/1")
     fencing, block = begin_write(holder)
-    holder._has_lost = has_lost
+    holder.has_lost = has_lost
     block.leave(holder, is_normal=is_normal)
-    holder._is_over = holder._has_lost = True  # a released lock looks like a lost one
+    holder.is_over = holder.has_lost = True  # a released lock looks like a lost one
     assert fencing.fences.check() is None
 
 
 def test_a_loss_refuses_a_write_in_the_block_after_it_and_when_the_lock_object_is_gone():
     holder = Holder(b"a/1")
     fencing, block = begin_write(holder)
-    holder._is_over = holder._has_lost = True
+    holder.is_over = holder.has_lost = True
     with pytest.raises(LockLost, match="it is lost"):
         fencing.fences.check()
     block.leave(holder, is_normal=False)

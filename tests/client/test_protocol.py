@@ -177,12 +177,12 @@ def test_malformed_input_is_always_a_protocol_violation(data: bytes) -> None:
 
 def test_compares_read_like_comparisons() -> None:
     made = [
-        (coord.version("k") == 3).to_wire(),
-        (coord.create_revision(b"k") != 0).to_wire(),
-        (coord.mod_revision("k") > 5).to_wire(),
-        (coord.value("k") < b"x").to_wire(),
-        (coord.lease_of("a/", prefix=True) == 0).to_wire(),
-        (coord.value("a", range_end="b") == b"").to_wire(),
+        (coord.version("k") == 3)._to_wire(),
+        (coord.create_revision(b"k") != 0)._to_wire(),
+        (coord.mod_revision("k") > 5)._to_wire(),
+        (coord.value("k") < b"x")._to_wire(),
+        (coord.lease_of("a/", prefix=True) == 0)._to_wire(),
+        (coord.value("a", range_end="b") == b"")._to_wire(),
     ]
     assert made == [
         [0, 0, b"k", 3],

@@ -128,7 +128,7 @@ def test_errors_have_the_texts_that_the_page_quotes(pair):
     client, _ = pair
     quoted = re.search(r'The text is "(.+?)", or "(.+?)"', PAGE).groups()
     for text, error in zip(quoted, (errors.too_many_requests(), errors.no_space()), strict=True):
-        code, sent, details = error.to_wire()
+        code, sent, details = error._to_wire()
         assert (code, text in sent, details) == ("ResourceExhausted", True, [])
     code, sent, _ = client.ask("[0, 1, 'test', 1]")
     assert code == "FailedPrecondition"

@@ -37,7 +37,7 @@ def entry_of(*frames: Frame) -> bytes:
 def beginning() -> list[bytes]:
     """Return the entries that found a cluster at version 2, with two clients."""
     member = Member(7, "n1", ("http://127.0.0.1:7380",), ("http://127.0.0.1:7379",))
-    cluster = encode_entry(EntryKind.CLUSTER, None, encode([99, 100, [member.to_wire()]]))
+    cluster = encode_entry(EntryKind.CLUSTER, None, encode([99, 100, [member._to_wire()]]))
     return [cluster, encode_version(2), *[entry_of(frame([0, REGISTER, None, []])) for _ in CLIENTS]]
 
 

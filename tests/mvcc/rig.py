@@ -75,7 +75,7 @@ class Rig:
     def bootstrap(self, max_clients: int) -> None:
         """Apply the first entry of the cluster."""
         member = Member(7, "n1", ("http://127.0.0.1:7380",), ("http://127.0.0.1:7379",))
-        self.apply(encode_entry(EntryKind.CLUSTER, None, encode([99, max_clients, [member.to_wire()]])))
+        self.apply(encode_entry(EntryKind.CLUSTER, None, encode([99, max_clients, [member._to_wire()]])))
 
     def entry(
         self,

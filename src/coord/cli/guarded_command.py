@@ -13,7 +13,7 @@ from coord.cli.flags import Parsed
 from coord.cli.global_flags import cluster_errors
 from coord.cli.stdio import report_ignored
 from coord.client.recipes.lock.lock import BlockingOwnership
-from coord.client.recipes.locks.blocking_session import BlockingSession
+from coord.client.recipes.session import BlockingSession
 from coord.errors import LockLost
 from coord.text.quoting import quote
 from coord.tools.errors import CommandError
@@ -80,7 +80,9 @@ def run_guarded(
     """
     environ = dict(os.environ) if lock is None else environ_under(lock)
     stdin = None if has_stdin else DEVNULL
-    guarded = GuardedCommand(command, environ, lock, session.lease_deadline, stdin, awaits_leftovers=awaits_leftovers)
+    guarded = GuardedCommand(
+        command, environ, lock, session._holder.lease_deadline, stdin, awaits_leftovers=awaits_leftovers
+    )
     with ExitStack() as own:
         (signals or own).enter_context(guarded.forwarding_signals(before_sigterm))
         with guarded:

@@ -13,8 +13,8 @@ from typing import IO, Final, Self, cast
 
 from coord.cli.guarded_command import environ_under
 from coord.client.log import LOG
-from coord.client.recipes.queue.queue import Item
-from coord.client.recipes.workers.queue.sync import BlockingItem
+from coord.client.recipes.queue.item import BlockingItem
+from coord.client.recipes.workers.work.aio import HeldWork
 from coord.system.linux_calls import memory_file
 from coord.tools.errors import CommandError
 from coord.tools.guardian.launcher import BackgroundCommand, CannotRun, CommandExit, cannot_run
@@ -44,7 +44,7 @@ class ItemCommand:
         # The worker's supervisor does not wait for its handler threads, so commands may still be running. End them and
         # wait for them here, so that they do not overlap with the commands of a restarted worker.
         for item, ended in self._running.copy().items():
-            item.end("its worker stops")
+            item._held.end("its worker stops")
             ended.wait()
         if self._failure is not None:
             raise self._failure
@@ -63,7 +63,7 @@ class ItemCommand:
             return
         finally:
             self._running.pop(item).set()
-        if ended.was_terminated and not _held(item)._has_finished:
+        if ended.was_terminated and not _held(item).has_finished:
             item.check()
             raise ChildProcessError("the command was terminated, because the worker's lease was not renewed in time")
         if ended.stop_signal:
@@ -86,15 +86,15 @@ class ItemCommand:
             stdin.write(item.value)
             stdin.seek(0)
             item._consumer.error_output = tail.text
-            deadline = item._contender.lease_deadline
+            deadline = item._held.contender.lease_deadline
             with BackgroundCommand(
                 self._command, environ, item, deadline, stdin, tail.file.fileno(), awaits_leftovers=True
             ) as guarded:
                 return guarded.wait(lambda: _note_failure(item))
 
 
-def _held(item: BlockingItem) -> Item:
-    return cast("Item", item._inner)
+def _held(item: BlockingItem) -> HeldWork:
+    return cast("HeldWork", item._held.inner)
 
 
 def _note_failure(item: BlockingItem) -> None:
@@ -103,8 +103,8 @@ def _note_failure(item: BlockingItem) -> None:
     Processes that the command left behind may take a while to end. If the limit expired during that time, it would
     replace the command's own failure in the item's record.
     """
-    if not _held(item).is_lost:
-        _held(item)._mark_finished()
+    if not _held(item).is_over:
+        _held(item).mark_finished()
 
 
 class _ErrorTail:

@@ -53,8 +53,8 @@ _TYPES: Final = {
     "Random": _having("a random.Random", "random"),
     "Tls": _having("a coord.Tls", "context"),
     "held.LockRequest": _having("a holder from client.locks()", "key"),
-    **dict.fromkeys(("Callable", "CheckFunction", "Clock", "Dial"), _Type("a function", callable)),
-    **dict.fromkeys(("Session", "BlockingSession"), _having("a session", "lease_deadline")),
+    **dict.fromkeys(("Callable", "checks.CheckFunction", "Clock", "Dial"), _Type("a function", callable)),
+    **dict.fromkeys(("Session", "BlockingSession"), _having("a session", "_holder")),
 }
 """The check for each type annotation, by name.
 

@@ -39,11 +39,11 @@ class _Holder(Protocol):
     """What a block needs to know of its lock. `Held` explains each of these."""
 
     @property
-    def _key_fences(self) -> list[KeyFence]: ...
+    def key_fences(self) -> list[KeyFence]: ...
     @property
-    def _is_over(self) -> bool: ...
+    def is_over(self) -> bool: ...
     @property
-    def _has_lost(self) -> bool: ...
+    def has_lost(self) -> bool: ...
     def loss_error(self) -> OwnershipLost: ...
 
 
@@ -53,12 +53,12 @@ class FencedBlock:
     A context can live much longer than the block, so this keeps neither the lock nor its client alive.
     """
 
-    def __init__(self, driver: AnyDriver, holder: _Holder, lease: int) -> None:
+    def __init__(self, driver: AnyDriver, holder: _Holder, lease: int, counter: WriteCounter | None = None) -> None:
         self.driver = weakref.ref(driver)
         self.holder = weakref.ref(holder)
         self.lease = lease
-        self.key = holder._key_fences[0]
-        self.counter: WriteCounter | None = getattr(holder, "_completion", None)
+        self.key = holder.key_fences[0]
+        self.counter = counter
         self.has_ended = False
         self.has_ended_well = False
         """True after a normal end. Even the writes that began in the block are then no longer fenced by it."""
@@ -77,7 +77,7 @@ class FencedBlock:
     @property
     def is_held(self) -> bool:
         """True while the block runs, and nobody has told its holder to stop."""
-        return not self.has_ended and (holder := self.holder()) is not None and not holder._is_over
+        return not self.has_ended and (holder := self.holder()) is not None and not holder.is_over
 
     def enter(self) -> None:
         """Fence the writes of the caller's context, from now until `leave`."""
@@ -85,7 +85,7 @@ class FencedBlock:
 
     def leave(self, holder: _Holder, *, is_normal: bool) -> None:
         """Note that the block has ended. Call this before the lock is marked as released."""
-        if not is_normal and holder._has_lost:
+        if not is_normal and holder.has_lost:
             # Keep no exception, because its traceback would refer to the program's frames.
             error = holder.loss_error()
             self._loss = partial(type(error), *error.args)
@@ -100,7 +100,7 @@ class FencedBlock:
         """Raise an error if the client knows that the lock was lost before the block ended."""
         holder = self.holder()
         # Ask the holder first. Another thread may end the block meanwhile, and a released lock looks like a lost one.
-        if holder is not None and holder._has_lost and not self.has_ended:
+        if holder is not None and holder.has_lost and not self.has_ended:
             raise holder.loss_error()
         if self._loss is not None:
             raise self._loss()

@@ -13,13 +13,9 @@ from coord.client.txn import Key
 from coord.limits import SESSION_TTL_S_DEFAULT
 
 if TYPE_CHECKING:
-    from coord.client.recipes.lock import contender as lock_steps
-    from coord.client.recipes.lock import sharers as pool_state
-    from coord.client.recipes.locks.lock import multiple_names
+    from coord.client.recipes.lock import contender
 else:
-    multiple_names = LazyModule("coord.client.recipes.locks.lock.multiple_names")
-    lock_steps = LazyModule("coord.client.recipes.lock.contender")
-    pool_state = LazyModule("coord.client.recipes.lock.sharers")
+    contender = LazyModule("coord.client.recipes.lock.contender")
 
 Context = TypeVar("Context")
 
@@ -61,7 +57,7 @@ class ClientLocks(Generic[Context]):
         `acquire()` and `release()`, which hold the lock without a block.
         """
         return self._lock(
-            multiple_names.locks_of(pool_state.NO_LEASE, (name, *names), value),
+            contender.locks_of(contender.NO_LEASE, (name, *names), value),
             wait,
             ttl,
             release_in_background,
@@ -83,7 +79,7 @@ class ClientLocks(Generic[Context]):
         In all other respects it works like `lock`.
         """
         return self._lock(
-            [lock_steps.read_lock_of(pool_state.NO_LEASE, name, value)], wait, ttl, release_in_background, reentrant
+            [contender.read_lock_of(contender.NO_LEASE, name, value)], wait, ttl, release_in_background, reentrant
         )
 
     def write_lock(
@@ -98,7 +94,7 @@ class ClientLocks(Generic[Context]):
     ) -> Context:
         """Hold the read-write lock `name` exclusively. In all other respects it works like `lock`."""
         return self._lock(
-            [lock_steps.write_lock_of(pool_state.NO_LEASE, name, value)], wait, ttl, release_in_background, reentrant
+            [contender.write_lock_of(contender.NO_LEASE, name, value)], wait, ttl, release_in_background, reentrant
         )
 
     def semaphore(
@@ -118,7 +114,7 @@ class ClientLocks(Generic[Context]):
         ahead of it.
         """
         return self._lock(
-            [lock_steps.semaphore_of(pool_state.NO_LEASE, name, permits, value)],
+            [contender.semaphore_of(contender.NO_LEASE, name, permits, value)],
             wait,
             ttl,
             release_in_background,
@@ -127,7 +123,7 @@ class ClientLocks(Generic[Context]):
 
     def _lock(
         self,
-        templates: Sequence[lock_steps.Contender],
+        templates: Sequence[contender.Contender],
         wait: float | None,
         ttl: int,
         in_background: bool,

@@ -122,5 +122,5 @@ def requires_keys_in(rows: Iterable[tuple[bytes, bytes]]) -> bool:
 def membership_rows(membership: Membership) -> list[tuple[bytes, bytes]]:
     """Return the rows of the members table in key order: the row `_IDS_KEY`, and one for each member."""
     _, *ids = membership.to_wire()
-    members = [(ID_KEY.pack(member.id), encode(member.to_wire())) for member in membership.members]
+    members = [(ID_KEY.pack(member.id), encode(member._to_wire())) for member in membership.members]
     return sorted([(_IDS_KEY, encode(ids)), *members])

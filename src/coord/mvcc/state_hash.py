@@ -108,7 +108,7 @@ def digest_steps(state: StateCopy) -> Steps[list[int]]:
     """Return the hashes "cluster", "leases" and "clients" of `state`, in that order. Yields between slices."""
     leases = yield from _hash_rows(state.leases, _LEASE)
     for count, (lease, holder) in enumerate(state.holders.items(), 1):
-        leases = (leases + _hash(encode([lease, *holder.to_wire()])) + (lease in state.sessions)) % _MODULUS
+        leases = (leases + _hash(encode([lease, *holder._to_wire()])) + (lease in state.sessions)) % _MODULUS
         if not count % _SLICE_ROWS:
             yield
     budget = SliceBudget()

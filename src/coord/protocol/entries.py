@@ -65,7 +65,7 @@ class Member:
     key: bytes = b""
     """The SHA-256 of the public key of the member's host, or empty if no key is registered (S52)."""
 
-    def to_wire(self) -> list[Any]:
+    def _to_wire(self) -> list[Any]:
         """Return the member as a list for encoding, in the format `member` of coord.cddl."""
         return [
             self.id,
@@ -114,7 +114,7 @@ class Membership:
         """Return the membership as a list for encoding, in the format `members-body` of coord.cddl."""
         members = sorted(self.members, key=lambda member: member.id)
         more = [True] if self.requires_keys else []
-        return [[member.to_wire() for member in members], sorted(self.outgoing), sorted(self.removed), *more]
+        return [[member._to_wire() for member in members], sorted(self.outgoing), sorted(self.removed), *more]
 
     @staticmethod
     def from_wire(wire: Sequence[Any]) -> Membership:
@@ -211,7 +211,7 @@ def encode_members(membership: Membership) -> bytes:
 
 def encode_cluster(cluster_id: int, max_client_records: int, members: Sequence[Member]) -> bytes:
     """Return the first entry of a new cluster (S1)."""
-    body = [cluster_id, max_client_records, [member.to_wire() for member in members]]
+    body = [cluster_id, max_client_records, [member._to_wire() for member in members]]
     return encode_entry(EntryKind.CLUSTER, None, encode(body))
 
 

@@ -19,11 +19,11 @@ from coord.client.connection import endpoints, profile
 from coord.client.connection.endpoints import Rotation, parse_endpoints
 from coord.client.connection.reconnect import dial_websocket
 from coord.client.driver import Driver
-from coord.client.recipes.locks.lease.sync import BlockingLeaseHolder
+from coord.client.recipes.lease.holder import BlockingLeaseHolder
 from coord.client.recipes.views.cache.sync import BlockingInformer
 from coord.client.sync.driver import BlockingDriver, is_importing
 from coord.client.sync.portal import Portal
-from coord.client.sync.watch import BlockingWatch
+from coord.client.sync.watch import Feed
 from coord.errors import ConnectionFailed
 from coord.loops.on_threads.scheduler import Scheduler
 from coord.testing.redirect import Redirect, existing, pause_views
@@ -193,6 +193,6 @@ class Isolation:
         # redirected, so their calls need checks of their own.
         for name in ("run", "run_async", "begin"):
             precede(Portal, name, lambda portal: check_earlier(portal.driver))
-        precede(BlockingLeaseHolder, "_holder_on", lambda one: check_earlier(one._inner and one._inner.driver))
+        precede(BlockingLeaseHolder, "holder_on", lambda one: check_earlier(one.inner and one.inner.driver))
         for name in ("start", "close"):
-            precede(BlockingWatch, name, lambda watch: check_earlier(watch._watch and watch._watch._driver))
+            precede(Feed, name, lambda feed: check_earlier(feed.watch and feed.watch._driver))

@@ -46,7 +46,7 @@ from tests.client.threaded_fakes import listening
     ],
 )
 def test_an_error_has_its_kind_after_the_wire(error, kind):
-    assert ApiError.from_wire(error.to_wire()).kind is kind
+    assert ApiError.from_wire(error._to_wire()).kind is kind
 
 
 @pytest.mark.parametrize(

@@ -326,10 +326,10 @@ def test_a_write_before_the_registration_says_why_it_had_to_wait() -> None:
         async with a_client(network, timeout=2.0) as client:
             session = state.sessions[0]
             network.down.add("n1:1")  # or a new connection would serve
-            session.write = lambda request, *_: [request, 0, None, no_leader("n2 is missing").to_wire()]  # type: ignore[method-assign]
+            session.write = lambda request, *_: [request, 0, None, no_leader("n2 is missing")._to_wire()]  # type: ignore[method-assign]
             with pytest.raises(Unavailable, match="n2 is missing"):
                 await client.put("k", b"v")
-            session.write = lambda request, *_: [request, 0, None, too_many_requests().to_wire()]  # type: ignore[method-assign]
+            session.write = lambda request, *_: [request, 0, None, too_many_requests()._to_wire()]  # type: ignore[method-assign]
             with pytest.raises(ResourceExhausted):
                 await client.put("k", b"v")
             del session.write
@@ -353,7 +353,7 @@ def test_the_registration_gets_a_longer_timeout_than_a_short_first_write() -> No
                     [request, timeout_ms] = ids[0]
                     given.append(timeout_ms)
                     if timeout_ms < 100:
-                        session.send_replies([[request, 0, None, OutcomeUnknown("too slow").to_wire()]])
+                        session.send_replies([[request, 0, None, OutcomeUnknown("too slow")._to_wire()]])
                         return
                 receive(data)
 

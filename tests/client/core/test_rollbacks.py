@@ -48,7 +48,7 @@ class Rig:
 
     def reply_to(self, call, revision, result, error=None):
         self.connection.pending[call.id] = call
-        reply = [call.id, revision, result, error and error.to_wire()]
+        reply = [call.id, revision, result, error and error._to_wire()]
         self.core._handle_replies(self.connection, Frame(ServerMessage.REPLIES, 1, 1, 1, 1, [reply]), 0.0)
 
     def create(self, subscription, revision):

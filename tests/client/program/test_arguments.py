@@ -44,9 +44,8 @@ def calls_of(client: Any) -> Iterator[Callable[..., Any]]:
     session = client.session()
     recipes = client.queue("q"), client.barrier("b"), client.supervisor(), client.discover("api")
     for one in (client, session, session.register("api", "a:1"), *recipes):
-        for name, function in inspect.getmembers(type(one), inspect.isfunction):
-            is_internal = name.startswith("_") or ".recipes.locks.lease." in function.__module__
-            if not is_internal:
+        for name, _ in inspect.getmembers(type(one), inspect.isfunction):
+            if not name.startswith("_"):
                 yield getattr(one, name)
 
 

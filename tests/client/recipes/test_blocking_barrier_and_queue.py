@@ -118,7 +118,7 @@ def test_threads_that_share_a_queue_take_in_turn() -> None:
     with served() as (_, listener), a_client(listener) as client:
         jobs = client.queue("jobs")
         waiting, raised = in_thread(lambda: jobs.get(5))
-        wait_until(lambda: is_taken(jobs._get_lock))
+        wait_until(lambda: is_taken(jobs._get_lock.current))
         with pytest.raises(TimeoutError, match="no item became available"):
             jobs.get(0.01)
         jobs.put(b"one")

@@ -17,7 +17,7 @@ from typing import Any
 import pytest
 
 import coord
-from coord.client.recipes.locks.blocking_session import BlockingSession
+from coord.client.recipes.session import BlockingSession
 from coord.client.sync.client import BlockingClient
 from coord.errors import LockTimeout, LockUnreachable
 from tests.client.recipes.blocking_rig import a_client, pool_in, served, wait_until
@@ -159,8 +159,8 @@ def test_interrupting_recipes_leaves_nothing_in_a_session_that_stays_open(use: U
                 if not interrupter.where:
                     break
                 give_up = time.monotonic() + GONE_S
-                # Other users of the session can also claim the name again.
-                while node.keys_below(b"a/") or session.claims:
+                # Other users of the session can also take the name again.
+                while node.keys_below(b"a/") or session._holder.inner.keys.reservations:
                     assert time.monotonic() < give_up, interrupter.where
                     time.sleep(0.002)
         assert at > 50

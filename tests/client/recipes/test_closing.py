@@ -39,7 +39,7 @@ def test_holders_are_told_before_any_lease_is_revoked(monkeypatch):
         client.close()
         assert told == [True] * 8
         assert node.leases_left == node.keys_below(b"") == []
-        assert not session.was_closed
+        assert not session.was_ended
 
 
 @pytest.mark.parametrize("is_session", [False, True])
@@ -137,20 +137,6 @@ def test_a_party_that_waits_for_the_others_gets_client_closed():
         assert [type(error) for error in raised] == [coord.ClientClosed]
 
 
-def test_what_the_program_has_added_to_a_session_ends_in_another_thread():
-    ends = []
-
-    class Dependent:
-        def end(self, why):
-            ends.append((why, threading.current_thread().name))
-
-    with served() as (_, listener), a_client(listener) as client, client.session() as session:
-        session.dependents.add(Dependent())
-    wait_until(lambda: ends)
-    assert ends[0][0] == "it was closed"
-    assert ends[0][1] != "coord client"
-
-
 def test_the_async_client_ends_the_sessions_of_other_tasks_and_those_that_are_being_opened():
     async def scenario(node, network, _):
         async def lead(client):
@@ -187,7 +173,7 @@ def test_a_lost_lease_is_revoked_after_its_last_block_also_through_an_outage():
         (client,) = opened
         with pytest.raises(coord.LockLost):
             async with client.lock("a") as lock:
-                lock._contender.lease_deadline.lose("its process was paused")
+                lock._held.contender.lease_deadline.lose("its process was paused")
                 with trio.CancelScope(shield=True), uninterrupted():
                     await trio.sleep(30)
                     assert node.keys_below(b"") == [lock.key]

@@ -102,8 +102,8 @@ def test_cancelling_at_every_await(use: Use) -> None:
                 if use is not barrier or has_ended:
                     assert node.rig.keys() == []
                 assert_clean(node, client, 1, tasks, 0)
-                assert not session._claims
-                assert session.dependents == {}
+                assert not session._holder.keys.reservations
+                assert session._holder.dependents == {}
                 if has_ended:
                     assert step >= 2
                     return

@@ -4,7 +4,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from coord.client.recipes.waiting import WaitLimit
+from coord.client.recipes.lock.timeouts import WaitLimit
 
 
 def begin_wait(deadline, *, client_id=1):

@@ -8,8 +8,8 @@ import trio
 
 import coord
 from coord import ConnectionFailed, LockTaken, LockTimeout, LockUnreachable
+from coord.client.recipes.runner import no_endpoint_reached
 from coord.client.recipes.views.cache.aio import RangeCache
-from coord.client.recipes.waiting import no_endpoint_reached
 from simulators.nodes.scenarios import play
 from tests.client.recipes.blocking_rig import a_client, served, wait_until
 from tests.client.recipes.lock.test_client_locks import hold
@@ -172,7 +172,7 @@ def test_get_asks_although_another_thread_has_the_turn(client):
     queue = client.queue("q")
     queue.put(b"a")
     taken = []
-    with queue._get_lock:
+    with queue._get_lock.current:
         thread = threading.Thread(target=lambda: taken.append(queue.get(0.01)))
         thread.start()
         thread.join()
@@ -202,7 +202,7 @@ def test_a_silent_node_is_an_outage(listener, wait):
 
 @waits
 def test_the_last_try_gives_up_early_if_every_endpoint_refuses(wait, monkeypatch):
-    monkeypatch.setattr("coord.client.recipes.waiting.REFUSED_S", 0.05)
+    monkeypatch.setattr("coord.client.recipes.runner.REFUSED_S", 0.05)
     with served() as (_, listener):
         client = a_client(listener, timeout=60)
     began = time.monotonic()

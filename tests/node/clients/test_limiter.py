@@ -101,7 +101,7 @@ async def timed(call: Callable[..., Awaitable[Any]], *arguments: Any) -> tuple[b
     except ApiError as error:
         if error.code is not Code.RESOURCE_EXHAUSTED or "user 'ann' is at its limit of" not in error.text:
             raise
-        assert is_outage(ApiError.from_wire(error.to_wire())), "a supervisor goes on"  # noqa: PT017
+        assert is_outage(ApiError.from_wire(error._to_wire())), "a supervisor goes on"  # noqa: PT017
         return False, trio.current_time() - began
     return True, trio.current_time() - began
 

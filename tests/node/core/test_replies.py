@@ -22,5 +22,5 @@ def test_a_recorded_answer_is_encoded_as_its_reply(request_id: int) -> None:
             assert reply == b"\x83" + encode(request_id) + encode(revision) + payload
             assert reply_id(reply) == request_id
         refused = reply_answer(request_id, error_answer(revision, refusal))
-        assert refused == encode([request_id, revision, None, refusal.to_wire()])
+        assert refused == encode([request_id, revision, None, refusal._to_wire()])
         assert reply_id(refused) == request_id

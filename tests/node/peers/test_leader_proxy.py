@@ -185,11 +185,11 @@ def test_an_unhandled_call_is_retried_but_not_in_a_loop() -> None:
     client = rig.ask(REMOVE)
     for _ in range(3):
         call = rig.sent.pop()
-        rig.answer(call, error=no_leader().to_wire(), is_unhandled=True)
+        rig.answer(call, error=no_leader()._to_wire(), is_unhandled=True)
         assert rig.sent == [], "the same member is asked again only after a tick"
         rig.leader_proxy.expire()
         rig.leader_proxy.turn()
-    rig.answer(rig.sent.pop(), error=no_leader().to_wire(), is_unhandled=True)
+    rig.answer(rig.sent.pop(), error=no_leader()._to_wire(), is_unhandled=True)
     rig.leader_id = 3
     rig.leader_proxy.turn()
     (call,) = rig.sent
@@ -230,7 +230,7 @@ def test_a_non_leader_answers_that_the_call_was_not_handled() -> None:
     rig.leader_proxy.receive(Call(2, 1, 31, REMOVE, 5000, [[11]]))
     rig.leader_proxy.turn()
     assert rig.served == []
-    assert rig.sent == [CallReply(1, 2, 31, None, no_leader().to_wire(), is_unhandled=True)]
+    assert rig.sent == [CallReply(1, 2, 31, None, no_leader()._to_wire(), is_unhandled=True)]
 
 
 def test_calls_of_disconnected_clients_and_canceled_calls_are_dropped() -> None:

@@ -245,13 +245,13 @@ def test_a_node_without_a_cluster_answers_only_status() -> None:
                 assert decode(await link.recv())[:4] == [0, 1, 0, made.node.member_id]
                 link.send(encode([1, [[1, Method.RANGE, 0, [b"k"]], [2, Method.STATUS, 0, []]]]))
                 (get, status) = decode(await link.recv())[5]
-                assert get == [1, 0, None, why.to_wire()]
+                assert get == [1, 0, None, why._to_wire()]
                 assert status[3][:2] == ["Unimplemented", "method 41"], "the node was asked"
                 put = encode([[0, 1, None, [b"k", b"v"]]])
                 link.send(encode([2, 0, 0, [[3, 0]], put]))
                 message = decode(await link.recv())
                 assert message[1] == 0
-                assert message[5] == [[3, 0, None, why.to_wire()]]
+                assert message[5] == [[3, 0, None, why._to_wire()]]
                 assert not made.node.data
                 made.node.cluster_id = cluster
                 await works(link)

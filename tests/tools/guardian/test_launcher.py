@@ -56,9 +56,9 @@ def test_only_a_signal_to_stop_that_reaches_the_command_counts(name: str, stop_s
 
 
 def a_session() -> Any:
-    session = SimpleNamespace(lease_deadline=LeaseDeadline(boot_time, LeaseId(7)))
-    session.lease_deadline.acknowledged(boot_time(), TTL_S)
-    return session
+    holder = SimpleNamespace(lease_deadline=LeaseDeadline(boot_time, LeaseId(7)))
+    holder.lease_deadline.acknowledged(boot_time(), TTL_S)
+    return SimpleNamespace(_holder=holder)
 
 
 def run_with_leftover(script: str, *, awaits: bool = True) -> launcher.CommandExit:

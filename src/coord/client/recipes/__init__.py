@@ -1,10 +1,9 @@
 """Recipes: the coordination tools that clients build from keys, leases and watches.
 
-`locks/` has locks, elections and barriers, `workers/` has jobs, queues and partitions, and `views/` has local copies of
-keys. `session/` is the object through which programs use the recipes that need a lease.
+A small recipe is one file, and a large one is a folder. Its protocol is written once, as generators of steps that do no
+I/O. `runner.py` carries out those steps on an event loop, and `bridge.py` lets the threads of a blocking client use
+that loop. `outages.py` says which errors they wait out. Read the start of `barrier.py` first, for a small example.
 
-Each recipe is a folder, in which `aio.py` has the class for Trio and asyncio, and `sync.py` the class for threads. The
-logic that both share is in `steps.py` or `state.py`, and does no I/O. Recipes build on `runner/`, `locks/lease/` and
-`views/cache/`. Read `locks/barrier/steps.py` first for a small example, and then `runner/aio.py`, which runs such
-steps.
+`session.py` is the object through which programs use the recipes that need a `lease/`. `lock/` is the largest of these,
+and `election.py`, `queue/` and `partitions.py` build on it.
 """

@@ -1,6 +1,9 @@
-"""The protocol of the double barrier, as generators that do no I/O themselves.
+"""Barriers and double barriers, for both clients. Their protocols are generators that do no I/O themselves.
 
-A round is one group of parties that pass the barrier together. These keys are below `name/party/`:
+A barrier is a single key, and waiters block for as long as it exists.
+
+A double barrier lets a fixed number of parties enter and leave a block together. `Party` has its protocol. A round is
+one group of parties that pass the barrier together. These keys are below `name/party/`:
 
 | key | lease | meaning |
 | --- | --- | --- |
@@ -28,31 +31,159 @@ from __future__ import annotations
 import json
 import math
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import AbstractAsyncContextManager, AbstractContextManager, suppress
 from functools import partial
-from typing import Any, ClassVar, Final
+from types import TracebackType
+from typing import TYPE_CHECKING, Any, ClassVar, Final, NamedTuple
 
 from attrs import define, evolve, field, frozen
 
 from coord.client import op, requests
+from coord.client.clock import ends_at
 from coord.client.core.retry import is_full
+from coord.client.driver import Driver
+from coord.client.misuse import refuse_truth
+from coord.client.recipes.bridge import Bridged, Entered, run_steps, wait_then_ask
 from coord.client.recipes.lease.deadline import LeaseDeadline, call_until_lost
+from coord.client.recipes.lease.holder import BlockingLeaseHolder, LeaseHolder
 from coord.client.recipes.lease.keys import remove_key
 from coord.client.recipes.outages import read_with_retry
+from coord.client.recipes.runner import run, try_once
 from coord.client.requests import RangeOptions, Request
 from coord.client.responses import TxnResponse
 from coord.client.steps import AwaitChange, Steps, ask_once, call
-from coord.client.txn import Key, Operation, create_revision, integer, key_bytes, mod_revision
-from coord.errors import BarrierBroken, Compacted, CoordError, InvalidArgument, NotFound, ResourceExhausted, SessionLost
+from coord.client.sync import threads
+from coord.client.txn import Key, Operation, create_revision, integer, key_bytes, mod_revision, value_bytes
+from coord.errors import (
+    BarrierBroken,
+    ClientClosed,
+    Compacted,
+    CoordError,
+    InvalidArgument,
+    LockTimeout,
+    NotFound,
+    ResourceExhausted,
+    SessionLost,
+)
 from coord.limits import MAX_TXN_OPS_DEFAULT
+from coord.loops.loop import Scope
 from coord.protocol.locks import IF_BROKEN, IF_PASSED, contender_key, is_contender
 from coord.types import KeyValue, prefix_end
+
+if TYPE_CHECKING:
+    from coord.client.sync.driver import BlockingDriver
+    from coord.client.sync.portal import Portal
+
 
 PARTIES_MAX: Final = 10_000
 _ROUND: Final = b"round"
 _FINISHED: Final = b"finished-"
 _REPORTS_END: Final = b"2"
 _Ask = Callable[[Request[Any]], Steps[Any]]
+
+
+# -- the barrier
+
+
+def _hold(key: bytes, value: bytes, lease: int) -> Steps[bool]:
+    """Put a barrier up; return False if it was up already."""
+    put = op.put(key, value, lease=lease)
+    reply = yield from call(requests.txn([create_revision(key) == 0], [put], []))
+    return reply.answer.succeeded
+
+
+def _release(key: bytes) -> Steps[bool]:
+    """Take a barrier down; return False if it was down already."""
+    reply = yield from call(requests.delete(key, False, None, False))
+    return reply.answer.deleted > 0
+
+
+def _await_release(key: bytes, *, tries_once: bool = False) -> Steps[bool]:
+    """Return True once a barrier is down. With `tries_once`, return False if it is up, and raise in an outage."""
+    ask = ask_once if tries_once else read_with_retry
+    while True:
+        found = yield from ask(requests.range_(key, {"keys_only": True}, 0))
+        if tries_once or not found.kvs:
+            return not found.kvs
+        yield AwaitChange(key, found.header.revision + 1, only_deletes=True)
+
+
+class Barrier:
+    """A barrier that one program holds up while others wait; made by `Client.barrier`.
+
+        barrier = client.barrier("maintenance")
+        await barrier.hold()         # one program
+        await barrier.wait()         # all others
+        await barrier.release()      # any program
+
+    It is up while the key of its name exists.
+    """
+
+    def __init__(self, driver: Driver, name: Key) -> None:
+        self._driver = driver
+        self._key = key_bytes(name)
+
+    def __bool__(self) -> bool:
+        return refuse_truth("call `wait`")
+
+    async def hold(self, value: bytes = b"", *, lease: int = 0) -> bool:
+        """Put the barrier up. Returns False if it was up already.
+
+        With the `lease` of a session, it comes down when the session ends. Otherwise it stays up until it is released.
+        `value` is for people who read the key.
+        """
+        return await run(self._driver, _hold(self._key, value_bytes(value), integer(lease, "lease")))
+
+    async def release(self) -> bool:
+        """Take the barrier down, whoever put it up. Returns False if it was down already."""
+        return await run(self._driver, _release(self._key))
+
+    async def wait(self) -> None:
+        """Return once the barrier is down; it waits through any outage."""
+        await run(self._driver, _await_release(self._key))
+
+
+class BlockingBarrier:
+    """A barrier that one program holds up while others wait; made by `BlockingClient.barrier`.
+
+        barrier = client.barrier("maintenance")
+        barrier.hold()         # one program
+        barrier.wait()         # all others
+        barrier.release()      # any program
+
+    It is up while the key of its name exists.
+    """
+
+    def __init__(self, driver: BlockingDriver, name: Key) -> None:
+        self._driver = driver
+        self._key = key_bytes(name)
+
+    def __bool__(self) -> bool:
+        return refuse_truth("call `wait`")
+
+    def hold(self, value: bytes = b"", *, lease: int = 0) -> bool:
+        """Put the barrier up. Returns False if it was up already.
+
+        With the `lease` of a session, it comes down when the session ends. Otherwise it stays up until it is released.
+        `value` is for people who read the key.
+        """
+        return run_steps(self._driver, _hold(self._key, value_bytes(value), integer(lease, "lease")))
+
+    def release(self) -> bool:
+        """Take the barrier down, whoever put it up. Returns False if it was down already."""
+        return run_steps(self._driver, _release(self._key))
+
+    def wait(self, timeout: float | None = None) -> None:
+        """Return once the barrier is down; it waits through any outage.
+
+        After `timeout` seconds it asks the cluster once more, and raises `TimeoutError` if the barrier is still up, or
+        the error of an outage. None waits forever.
+        """
+        if not wait_then_ask(self._driver, partial(_await_release, self._key), ends_at(timeout)):
+            raise TimeoutError(f"the barrier was not released within {timeout:g} s")
+
+
+# -- the double barrier
 
 
 @frozen
@@ -366,3 +497,112 @@ def party_of(lease_deadline: LeaseDeadline, name: Key, parties: int, wait: float
     barrier = key_bytes(name)
     shown = f"double barrier {barrier.decode('utf-8', 'backslashreplace')!r}"
     return Party(lease_deadline, shown, barrier + b"/party/", parties, math.inf if wait is None else wait)
+
+
+class DoubleBarrier(AbstractAsyncContextManager["DoubleBarrier"]):
+    """A barrier that several parties enter and leave together; made by `Session.double_barrier`.
+
+    It may be entered again for another round, but only by one task at a time: a session is one party.
+    """
+
+    def __init__(self, session: LeaseHolder, party: Party, thread: object = None) -> None:
+        self._thread = thread
+        self._session = session
+        self._party = party
+        self._is_inside = False
+
+    def __bool__(self) -> bool:
+        return refuse_truth("enter it with `async with` to wait for the other parties")
+
+    async def __aenter__(self) -> DoubleBarrier:
+        session = self._session
+        session.lease_deadline.check()
+        party = self._party.clone(session.lease_deadline)
+        driver = session.driver
+        party.ops_max = driver.core.max_txn_ops
+        deadline = driver.loop.now() + party.wait
+        # Reserve the party's key within the session. A session is a single party, so a second task of the same session
+        # is refused: the two could never be in the barrier together.
+        try:
+            await session.keys.reserve(party, party, deadline, self._thread)
+        except LockTimeout:
+            # The key of the session's previous visit is not deleted yet, which usually means an outage.
+            await try_once(driver, party.probe())
+            raise _timed_out(party, "this session's key from its previous visit could not be deleted yet") from None
+        self._party = party
+        waiting = _Waiting(driver.loop.scope())
+        session.dependents[waiting] = None
+        has_entered = False
+        try:
+            with waiting.scope:
+                with driver.loop.scope(deadline=deadline):
+                    await run(driver, party.enter())
+                    has_entered = True
+                has_entered = has_entered or await try_once(driver, party.enter_or_withdraw())
+            if not has_entered:
+                session.lease_deadline.check()
+                raise _timed_out(party, f"fewer than {party.parties} parties have arrived, or a round is still inside")
+        finally:
+            session.dependents.pop(waiting)
+            if not has_entered:
+                await session.keys.delete(party)
+        self._is_inside = True
+        return self
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        if not self._is_inside:
+            return
+        self._is_inside = False
+        try:
+            # Only a party whose block succeeded waits for the others to finish. After an exception, it leaves at once.
+            if kind is None:
+                await run(self._session.driver, self._party.finish())
+        finally:
+            await self._session.keys.delete(self._party)
+
+
+class _Waiting(NamedTuple):
+    """Ends the wait of a party when its session is lost. A party that has entered is not affected."""
+
+    scope: Scope
+
+    def end(self, why: str) -> None:
+        self.scope.cancel()
+
+
+def _timed_out(party: Party, why: str) -> TimeoutError:
+    return TimeoutError(f"{party.name} was not entered within {party.wait:g} s: {why}")
+
+
+class BlockingDoubleBarrier(Bridged[DoubleBarrier], AbstractContextManager["BlockingDoubleBarrier"]):
+    """A barrier that several parties enter and leave together; made by `BlockingSession.double_barrier`.
+
+    It may be entered again for another round, but only by one thread at a time: a session is one party.
+    """
+
+    def __init__(self, session: BlockingLeaseHolder, party: Party) -> None:
+        self._session = session
+        self._party = party
+
+    def __bool__(self) -> bool:
+        return refuse_truth("enter it with `with` to wait for the other parties")
+
+    def _bridge(self) -> Entered[DoubleBarrier]:
+        session = self._session
+        return Entered(
+            session.driver,
+            partial(self._new_barrier, threads.current_task()),
+            lambda barrier: requests.delete_key(barrier._party.key, None),
+        )
+
+    def _after_success(self) -> None:
+        if self._session.driver.is_closed:
+            raise ClientClosed(
+                "the client is closed, so it cannot wait for the other parties to leave the barrier: they may still be "
+                "working"
+            )
+
+    def _new_barrier(self, task: object, portal: Portal) -> DoubleBarrier:
+        return DoubleBarrier(self._session.holder_on(portal), self._party, task)

@@ -1,22 +1,44 @@
-"""Drives a recipe's generator on an event loop, by carrying out the requests, watches and pauses that it yields."""
+"""Runs the steps of a recipe on an event loop, by carrying out the requests, watches and pauses that they yield.
+
+A time limit shortens the waiting of a recipe, and never its asking. A limit that cut off the question itself would make
+up an answer: a full queue would look empty. So when a wait for an item or a barrier is over, the recipe tries once, as
+with `wait=0`, and gives that answer or that error. `try_once` runs such a try.
+"""
 
 from __future__ import annotations
 
 import math
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from typing import Any
+from typing import Any, Final
 
 from coord.client.core.calls import Call, LockWait, Subscription
-from coord.client.core.retry import is_at_limit
+from coord.client.core.client_core import ClientCore
+from coord.client.core.retry import is_at_limit, unreachable
 from coord.client.core.watch_state import WatchState
 from coord.client.driver import Driver
 from coord.client.recipes.outages import PAUSE_S, LimitWait
 from coord.client.requests import Request
-from coord.client.steps import AwaitChange, AwaitWake, CallAll, CallCluster, Outcome, Pause, Reply, Steps, StepsTimeout
+from coord.client.steps import (
+    RETRY_S,
+    AwaitChange,
+    AwaitWake,
+    CallAll,
+    CallCluster,
+    Outcome,
+    Pause,
+    Reply,
+    Steps,
+    StepsTimeout,
+)
 from coord.client.steps import call as call_step
 from coord.errors import ApiError, ConnectionFailed, CoordError, ResourceExhausted
+from coord.loops.loop import Event
 from coord.types import EventType
+
+REFUSED_S: Final = 1.2
+"""A single try fails after this many seconds if connecting has failed for every endpoint. The delay gives a restarting
+node time to come back."""
 
 
 async def run(
@@ -212,3 +234,53 @@ async def _skip_brief_keys(driver: Driver, subscription: Subscription, lasting_s
         if older & created:
             return
         await (driver.loop.sleep(lasting_s) if created else driver.wait_update(subscription))
+
+
+def all_refuse(core: ClientCore) -> bool:
+    """Return whether the client has no connection, and connecting has failed for every endpoint."""
+    return core.active is None and all(map(core.rotation.has_failed, core.rotation.targets))
+
+
+async def is_refused_before(driver: Driver, has_tried: Event) -> bool:
+    """Watch over a single try that begins now, and return True as soon as it should give up for lack of a connection.
+
+    Return False once `has_tried` is set.
+    """
+    pause_s = REFUSED_S
+    while True:
+        with driver.loop.within(pause_s):
+            await has_tried.wait()
+            return False
+        if all_refuse(driver.core):
+            return True
+        pause_s = RETRY_S
+
+
+async def try_once(driver: Driver, steps: Steps[Outcome]) -> Outcome:
+    """Run a recipe with the client's normal timeout, but give up early if no endpoint accepts a connection."""
+    began_at = driver.now()
+    has_tried = driver.loop.event()
+    outcomes: list[Outcome] = []
+    errors: list[Exception] = []
+
+    async def ask() -> None:
+        try:
+            outcomes.append(await run(driver, steps))
+        except Exception as error:
+            errors.append(error)  # the nursery would wrap the error in a group
+        has_tried.set()
+
+    async with driver.loop.nursery() as nursery:
+        nursery.start_soon(ask)
+        if await is_refused_before(driver, has_tried):
+            nursery.cancel_scope.cancel()
+    if outcomes:
+        return outcomes[0]
+    raise errors.pop() if errors else no_endpoint_reached(driver, began_at)
+
+
+def no_endpoint_reached(driver: Driver, began_at: float) -> CoordError:
+    """Return the error for a wait that began at `began_at`, and ends without a connection."""
+    # Cap the duration in the error message at the client's timeout. A longer wait may have been connected at first, so
+    # it would be wrong to say that no endpoint was reachable for all of it.
+    return unreachable(min(round(driver.now() - began_at, 2), driver.timeout), driver.core.rotation)

@@ -1,46 +1,208 @@
-"""The session of the async client, with a method for each recipe that needs a lease."""
+"""The sessions of both clients: a lease that is kept alive, with a method for each recipe that needs one.
+
+These classes only create the recipes' objects, and `lease/` manages the lease. The larger recipes are imported on first
+use, so that commands such as `coord lock` start faster.
+"""
 
 from __future__ import annotations
 
+import threading
 import time
 from collections.abc import Awaitable, Callable, Iterable, Mapping
-from contextlib import AbstractAsyncContextManager
+from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from datetime import timedelta
 from functools import partial
-from typing import Any
+from typing import TYPE_CHECKING, Any, Generic, Self
 
 from coord.client.arguments import checked
-from coord.client.clock import Clock
-from coord.client.driver import Driver
-from coord.client.recipes.barrier import party_of
-from coord.client.recipes.lease.holder import LeaseHolder
-from coord.client.recipes.lease.keepalive import KeepAlive
-from coord.client.recipes.lock.acquisition import SessionAcquisition
+from coord.client.lazy import LazyModule
+from coord.client.lock_methods import Context
+from coord.client.misuse import Unpicklable
+from coord.client.recipes.bridge import Bridged, Entered
+from coord.client.recipes.election import BlockingLeadership, Leadership
+from coord.client.recipes.lease.holder import BlockingLeaseHolder, LeaseHolder
+from coord.client.recipes.lock.acquisition import SessionAcquisition, SessionPool, begin_in_session, pool_of
 from coord.client.recipes.lock.contender import (
     Contender,
+    Terms,
     election_of,
+    lock_of,
+    read_lock_of,
+    semaphore_of,
+    write_lock_of,
 )
-from coord.client.recipes.lock.held import Terms
-from coord.client.recipes.locks.barrier.aio import DoubleBarrier
-from coord.client.recipes.locks.election.aio import Leadership
-from coord.client.recipes.locks.lock.aio import Lock, LockContext
-from coord.client.recipes.locks.lock.ownership import KeyWatchers, OwnershipT
-from coord.client.recipes.locks.session_locks import SessionLocks
-from coord.client.recipes.partitions import worker_of
-from coord.client.recipes.views.registration.aio import Registration
-from coord.client.recipes.views.registration.checks import CheckFunction, Health, schedule_of
+from coord.client.recipes.lock.held import HeldOnLoop
+from coord.client.recipes.lock.lock import (
+    AcquirableLock,
+    BlockingLock,
+    BlockingOwnershipT,
+    Lock,
+    LockContext,
+    OwnershipT,
+)
 from coord.client.recipes.views.registration.defaults import CHECK_INTERVAL_S, FAIL_AFTER, PASS_AFTER
-from coord.client.recipes.views.registration.steps import Registrar
-from coord.client.recipes.workers.once.aio import Run, withdraw_if_cancelled
-from coord.client.recipes.workers.once.steps import AlreadyDone, Job, caller_of, class_name, job_of
-from coord.client.recipes.workers.partitions.aio import Partition, work_on_share
-from coord.client.recipes.workers.work.aio import WorkContext
-from coord.client.recipes.workers.work.kinds import require_async
 from coord.client.txn import Key
-from coord.loops.loop import Nursery
+from coord.types import LeaseId
+
+if TYPE_CHECKING:
+    from coord.client.recipes import barrier
+    from coord.client.recipes import partitions as partitioning
+    from coord.client.recipes.views.registration import aio as registration
+    from coord.client.recipes.views.registration import checks
+    from coord.client.recipes.views.registration import steps as registrar
+    from coord.client.recipes.views.registration import sync as blocking_registration
+    from coord.client.recipes.workers.once import aio as runs
+    from coord.client.recipes.workers.once import steps as jobs
+    from coord.client.recipes.workers.once import sync as blocking_runs
+    from coord.client.recipes.workers.work import aio as async_work
+    from coord.client.recipes.workers.work import kinds as work_functions
+    from coord.client.recipes.workers.work import sync as blocking_work
+    from coord.client.recipes.workers.work.steps import Work
+    from coord.client.sync.driver import BlockingDriver
+else:
+    async_work = LazyModule("coord.client.recipes.workers.work.aio")
+    barrier = LazyModule("coord.client.recipes.barrier")
+    blocking_registration = LazyModule("coord.client.recipes.views.registration.sync")
+    blocking_runs = LazyModule("coord.client.recipes.workers.once.sync")
+    blocking_work = LazyModule("coord.client.recipes.workers.work.sync")
+    checks = LazyModule("coord.client.recipes.views.registration.checks")
+    jobs = LazyModule("coord.client.recipes.workers.once.steps")
+    partitioning = LazyModule("coord.client.recipes.partitions")
+    registrar = LazyModule("coord.client.recipes.views.registration.steps")
+    registration = LazyModule("coord.client.recipes.views.registration.aio")
+    runs = LazyModule("coord.client.recipes.workers.once.aio")
+    work_functions = LazyModule("coord.client.recipes.workers.work.kinds")
 
 
-class Session(SessionLocks[LockContext[Lock]], LeaseHolder):
+class SessionBase(Unpicklable, Generic[Context]):
+    """What the sessions of both clients share: the state of the lease, and the methods for locks.
+
+    `Context` is the type of context manager that those methods return.
+    """
+
+    _holder: LeaseHolder | BlockingLeaseHolder
+
+    @property
+    def lease(self) -> LeaseId:
+        """The id of the session's lease. A key that is put with `lease=session.lease` is deleted with the session.
+
+        Raises `TypeError` before the session is entered.
+        """
+        return self._holder.lease
+
+    @property
+    def ttl_s(self) -> int:
+        """The TTL in seconds that the cluster granted, without the margin. It may be more than requested."""
+        return self._holder.lease_deadline.ttl_s
+
+    @property
+    def is_lost(self) -> bool:
+        """True once the lease has ended, or may have ended."""
+        return self._holder.lease_deadline.is_lost
+
+    @property
+    def why_lost(self) -> str:
+        """Why the session is lost; empty if it is not."""
+        return self._holder.lease_deadline.why_lost if self._holder.lease_deadline.is_lost else ""
+
+    @property
+    def remaining_s(self) -> float:
+        """Seconds until the session is lost if no further renewal is acknowledged; 0 once it is lost."""
+        return self._holder.lease_deadline.remaining_s
+
+    def check(self) -> None:
+        """Raise `SessionLost` if the session is lost; never waits."""
+        self._holder.lease_deadline.check()
+
+    @property
+    def was_ended(self) -> bool:
+        """True if the program closed the session."""
+        return self._holder.was_closed
+
+    def lock(
+        self,
+        name: Key,
+        *,
+        wait: float | None = None,
+        value: bytes = b"",
+        release_in_background: bool = False,
+        reentrant: bool = False,
+    ) -> Context:
+        """Hold the lock `name` while the block runs: `with session.lock("jobs/nightly", wait=30) as lock: ...`.
+
+        - `wait`: how many seconds to wait for earlier contenders before `LockTaken` is raised. None waits forever, 0
+          tries once.
+        - `value`: text for people and programs that list the contenders, which are the keys below `name/`.
+        - `release_in_background`: the end of the block does not wait for the cluster. That is faster, but others may
+          find the lock taken for a moment longer.
+        - `reentrant`: inside a block that holds the lock, the same task or thread enters again, with the same token.
+
+        If the lock is lost, an `async with` block is cancelled. In a plain `with` block, `lock.lost` is set, and writes
+        with its fence raise. Either block ends with `LockLost`.
+
+        Tasks and threads that want the same name take turns. Entering raises `SessionLost` if the session is lost.
+
+        The async client's locks need `async with`.
+        """
+        return self._lock(lock_of(self._holder.lease_deadline, name, value), wait, release_in_background, reentrant)
+
+    def read_lock(
+        self,
+        name: Key,
+        *,
+        wait: float | None = None,
+        value: bytes = b"",
+        release_in_background: bool = False,
+        reentrant: bool = False,
+    ) -> Context:
+        """Share the read-write lock `name` with other readers while the block runs; otherwise as `lock`.
+
+        Contenders are served in the order of their arrival: a reader waits only for the writers before it. A reader's
+        fence is higher than that of every earlier writer. Among concurrent readers, a higher fence does not mean a
+        newer write.
+        """
+        return self._lock(
+            read_lock_of(self._holder.lease_deadline, name, value), wait, release_in_background, reentrant
+        )
+
+    def write_lock(
+        self,
+        name: Key,
+        *,
+        wait: float | None = None,
+        value: bytes = b"",
+        release_in_background: bool = False,
+        reentrant: bool = False,
+    ) -> Context:
+        """Hold the read-write lock `name` alone while the block runs; otherwise as `lock`."""
+        return self._lock(
+            write_lock_of(self._holder.lease_deadline, name, value), wait, release_in_background, reentrant
+        )
+
+    def semaphore(
+        self,
+        name: Key,
+        permits: int,
+        *,
+        wait: float | None = None,
+        value: bytes = b"",
+        release_in_background: bool = False,
+        reentrant: bool = False,
+    ) -> Context:
+        """Hold one of the `permits` of the semaphore `name` while the block runs; otherwise as `lock`.
+
+        If its users pass different `permits`, each obeys the lowest number among itself, the holders and the waiters
+        ahead of it. Among concurrent holders, a higher fence does not mean a newer write.
+        """
+        return self._lock(
+            semaphore_of(self._holder.lease_deadline, name, permits, value), wait, release_in_background, reentrant
+        )
+
+    def _lock(self, template: Contender, wait: float | None, in_background: bool, reentrant: bool) -> Context:
+        raise NotImplementedError
+
+
+class Session(SessionBase[LockContext[Lock]]):
     """A lease that is kept alive, with the locks that depend on it; made by `Client.session`.
 
         async with client.session(ttl=10) as session:
@@ -55,50 +217,47 @@ class Session(SessionLocks[LockContext[Lock]], LeaseHolder):
     cancelled.
     """
 
-    def __init__(
-        self,
-        driver: Driver,
-        nursery: Nursery,
-        keepalive: KeepAlive,
-        key_watchers: KeyWatchers,
-        clock: Clock,
-        ttl_s: int,
-        margin_s: int = 0,
-    ) -> None:
-        super().__init__(driver, nursery, keepalive, clock, ttl_s, margin_s)
-        self._key_watchers = key_watchers
+    _holder: LeaseHolder
 
-    @property
-    def was_ended(self) -> bool:
-        """True if the program closed the session."""
-        return self.was_closed
+    def __init__(self, pool: SessionPool, ttl_s: int, margin_s: int = 0) -> None:
+        self._pool = pool
+        self._holder = pool.new_session(ttl_s, margin_s)
+
+    async def __aenter__(self) -> Self:
+        await self._holder.__aenter__()
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.close()
+
+    async def close(self) -> None:
+        """Revoke the lease: its locks are released, and its registrations are removed.
+
+        This takes at most a second, or three round trips. In an outage, the client then revokes the lease when the
+        cluster is back. If the client is closed before that, the lease expires by itself.
+
+        It also works in a task that was cancelled.
+        """
+        await self._holder.close()
+
+    async def wait_lost(self) -> None:
+        """Return once the session is lost or closed."""
+        await self._holder.wait_lost()
 
     def again(self) -> Session:
         """Return a new session with the same TTL and margin. It gets a lease of its own when it is entered."""
-        return Session(
-            self.driver,
-            self.nursery,
-            self._keepalive,
-            self._key_watchers,
-            self._clock,
-            self._requested_ttl_s,
-            self._margin_s,
-        )
+        return Session(self._pool, self._holder.requested_ttl_s, self._holder.margin_s)
 
-    def _context(
-        self,
-        context: type[LockContext[Any]],
-        kind: type[OwnershipT],
-        template: Contender,
-        wait: float | None,
-        in_background: bool = False,
-        reentrant: bool = False,
-    ) -> LockContext[OwnershipT]:
-        begin = partial(SessionAcquisition, self, self._key_watchers, kind)
-        return context(self.driver, begin, Terms([template], wait, in_background, reentrant))
+    def _context(self, kind: type[OwnershipT], terms: Terms) -> LockContext[OwnershipT]:
+        begin = partial(SessionAcquisition, self._holder, self._pool.key_watchers, HeldOnLoop)
+        return LockContext(self._holder.driver, begin, kind, terms)
+
+    def _work_context(self, kind: type[OwnershipT], work: Work, wait: float | None) -> LockContext[OwnershipT]:
+        begin = partial(SessionAcquisition, self._holder, self._pool.key_watchers, async_work.HeldWork)
+        return async_work.WorkContext(self._holder.driver, begin, kind, Terms([work], wait))
 
     def _lock(self, template: Contender, wait: float | None, in_background: bool, reentrant: bool) -> LockContext[Lock]:
-        return self._context(LockContext, Lock, template, wait, in_background, reentrant)
+        return self._context(Lock, Terms([template], wait, in_background, reentrant))
 
     # -- elections
 
@@ -112,10 +271,10 @@ class Session(SessionLocks[LockContext[Lock]], LeaseHolder):
 
         If the leadership is lost, the block is cancelled, and raises `LeadershipLost`.
         """
-        return self._context(LockContext, Leadership, election_of(self.lease_deadline, name, value), wait)
+        return self._context(Leadership, Terms([election_of(self._holder.lease_deadline, name, value)], wait))
 
     @checked
-    def double_barrier(self, name: Key, parties: int, *, wait: float | None = None) -> DoubleBarrier:
+    def double_barrier(self, name: Key, parties: int, *, wait: float | None = None) -> barrier.DoubleBarrier:
         """Enter and leave a block together with others: `async with session.double_barrier("step-1", 3): ...`.
 
         Entering waits until `parties` sessions have arrived. The end of the block waits until all of them have reached
@@ -128,7 +287,7 @@ class Session(SessionLocks[LockContext[Lock]], LeaseHolder):
         both cases the others get `BarrierBroken` at the end of their blocks. A party whose own session ends gets
         `SessionLost`, while it enters or at the end of its block; the loss does not interrupt the block.
         """
-        return DoubleBarrier(self, party_of(self.lease_deadline, name, parties, wait))
+        return barrier.DoubleBarrier(self._holder, barrier.party_of(self._holder.lease_deadline, name, parties, wait))
 
     # -- jobs
 
@@ -136,7 +295,7 @@ class Session(SessionLocks[LockContext[Lock]], LeaseHolder):
     async def once(
         self,
         name: Key,
-        work: Callable[[Run], Awaitable[object]],
+        work: Callable[[runs.Run], Awaitable[object]],
         *,
         every: float | str | timedelta | None = None,
         cron: str | None = None,
@@ -162,23 +321,23 @@ class Session(SessionLocks[LockContext[Lock]], LeaseHolder):
         A crash between the work and its record repeats the work. A period or id that the job may have forgotten raises
         `RunFailed`.
         """
-        require_async(work)
-        return await self._once(job_of(name, every, id, at_most_once, time.time, cron, timezone), work, wait)
+        work_functions.require_async(work)
+        return await self._once(jobs.job_of(name, every, id, at_most_once, time.time, cron, timezone), work, wait)
 
-    async def _once(self, job: Job, work: Callable[[Run], Awaitable[object]], wait: float | None) -> bool:
-        caller = caller_of(self.lease_deadline, job, class_name)
+    async def _once(self, job: jobs.Job, work: Callable[[runs.Run], Awaitable[object]], wait: float | None) -> bool:
+        caller = jobs.caller_of(self._holder.lease_deadline, job, jobs.class_name)
         wait = job.default_wait_s if wait is None else wait
         try:
-            async with self._context(WorkContext, Run, caller, wait) as run:
-                await withdraw_if_cancelled(run)
-                await self.driver.loop.finish(work(run))
-        except AlreadyDone:
+            async with self._work_context(runs.Run, caller, wait) as run:
+                await runs.withdraw_if_cancelled(run)
+                await self._holder.driver.loop.finish(work(run))
+        except jobs.AlreadyDone:
             return False
         return True
 
     @checked
     async def partitions(
-        self, group: Key, names: Iterable[Key], work: Callable[[Partition], Awaitable[object]]
+        self, group: Key, names: Iterable[Key], work: Callable[[partitioning.Partition], Awaitable[object]]
     ) -> None:
         """Share `names` evenly among the workers of `group`, and run `work(partition)` for each name owned here.
 
@@ -190,8 +349,13 @@ class Session(SessionLocks[LockContext[Lock]], LeaseHolder):
         raises that error. The call returns when the session is closed. It raises `LockLost` or `SessionLost` if the
         session is lost.
         """
-        require_async(work)
-        await work_on_share(self, self._key_watchers, worker_of(self.lease_deadline, group, names), work)
+        work_functions.require_async(work)
+        await partitioning.work_on_share(
+            self._holder,
+            self._pool.key_watchers,
+            partitioning.worker_of(self._holder.lease_deadline, group, names),
+            work,
+        )
 
     # -- service discovery
 
@@ -202,12 +366,12 @@ class Session(SessionLocks[LockContext[Lock]], LeaseHolder):
         address: str,
         *,
         metadata: Mapping[str, Any] | None = None,
-        check: str | CheckFunction | None = None,
+        check: str | checks.CheckFunction | None = None,
         check_interval: float = CHECK_INTERVAL_S,
         check_timeout: float | None = None,
         fail_after: int = FAIL_AFTER,
         pass_after: int = PASS_AFTER,
-    ) -> Registration:
+    ) -> registration.Registration:
         """Register an instance of `service` while the block runs, for `Client.discover` to find.
 
         - `address`: where users reach the instance.
@@ -231,6 +395,205 @@ class Session(SessionLocks[LockContext[Lock]], LeaseHolder):
         soon as it can. If the session is lost, the client registers the instance again under a new lease. Entering
         raises `SessionLost` if the session was lost before.
         """
-        registrar = Registrar(service, address, metadata, is_healthy=check is None)
-        schedule = None if check is None else schedule_of(check, check_interval, check_timeout)
-        return Registration(self, registrar, Health(fail_after, pass_after), schedule)
+        instance = registrar.Registrar(service, address, metadata, is_healthy=check is None)
+        schedule = None if check is None else checks.schedule_of(check, check_interval, check_timeout)
+        return registration.Registration(self._holder, instance, checks.Health(fail_after, pass_after), schedule)
+
+
+class BlockingSession(SessionBase[AcquirableLock[BlockingLock]], Bridged[Any]):
+    """A lease that is kept alive, with the locks that depend on it; made by `BlockingClient.session`.
+
+        with client.session(ttl=10) as session:
+            with session.lock("jobs/nightly", wait=30):
+                client.put("jobs/last", b"...")
+
+    Any number of threads may share a session. The client renews the lease three times per TTL, also through failover
+    and reconnects. The end of the block revokes the lease, which deletes all keys attached to it.
+
+    If no renewal is acknowledged in time, or the cluster has ended the lease, the session is lost for good. Then `lost`
+    is set, and calls that depend on the session raise, before the cluster can give its locks to others. After `fork`,
+    the session is lost in the child (S21).
+    """
+
+    _holder: BlockingLeaseHolder
+
+    def __init__(self, driver: BlockingDriver, ttl_s: int, margin_s: int = 0) -> None:
+        self._holder = BlockingLeaseHolder(driver, ttl_s, margin_s)
+
+    def _bridge(self) -> Entered[LeaseHolder]:
+        return self._holder.bridge(lambda portal, ttl_s, margin_s: pool_of(portal).new_session(ttl_s, margin_s))
+
+    def _adopt(self, value: LeaseHolder) -> None:
+        self._holder.adopt(value)
+
+    def close(self) -> None:
+        """Revoke the lease: its locks are released, and its registrations are removed.
+
+        This takes at most a second, or three round trips. In an outage, the client then revokes the lease when the
+        cluster is back. If the client is closed before that, the lease expires by itself.
+        """
+        self.__exit__()
+
+    @property
+    def lost(self) -> threading.Event:
+        """An event that is set once the session is lost or closed. Threads can wait for it."""
+        if self.is_lost:  # the deadline may have passed before the client's thread has noticed
+            self._holder.lost.set()
+        return self._holder.lost
+
+    def again(self) -> BlockingSession:
+        """Return a new session with the same TTL and margin. It gets a lease of its own when it is entered."""
+        return BlockingSession(self._holder.driver, self._holder.requested_ttl_s, self._holder.margin_s)
+
+    def _context(self, kind: type[BlockingOwnershipT], terms: Terms) -> AcquirableLock[BlockingOwnershipT]:
+        return AcquirableLock(self._holder.driver, partial(begin_in_session, self._holder), kind, terms)
+
+    def _work_context(
+        self, kind: type[BlockingOwnershipT], work: Work, wait: float | None
+    ) -> AcquirableLock[BlockingOwnershipT]:
+        begin = partial(begin_in_session, self._holder)
+        return blocking_work.BlockingWorkContext(self._holder.driver, begin, kind, Terms([work], wait))
+
+    def _lock(
+        self, template: Contender, wait: float | None, in_background: bool, reentrant: bool
+    ) -> AcquirableLock[BlockingLock]:
+        return self._context(BlockingLock, Terms([template], wait, in_background, reentrant))
+
+    @checked
+    def double_barrier(self, name: Key, parties: int, *, wait: float | None = None) -> barrier.BlockingDoubleBarrier:
+        """Enter and leave a block together with others: `with session.double_barrier("step-1", 3): ...`.
+
+        Entering waits until `parties` sessions have arrived. The end of the block waits until all of them have reached
+        it. Further sessions form the next round. All must pass the same number.
+
+        `wait` limits entering to that many seconds, above 0. The party then asks the cluster once more. Unless its
+        round has begun, it leaves and raises `TimeoutError`, or the error of an outage. The others keep waiting.
+
+        A party whose block raises leaves at once, without waiting. One that crashes leaves when its lease expires. In
+        both cases the others get `BarrierBroken` at the end of their blocks. A party whose own session ends gets
+        `SessionLost`, while it enters or at the end of its block; the loss does not interrupt the block.
+        """
+        return barrier.BlockingDoubleBarrier(
+            self._holder, barrier.party_of(self._holder.lease_deadline, name, parties, wait)
+        )
+
+    # -- elections
+
+    def lead(
+        self, name: Key, value: bytes = b"", *, wait: float | None = None
+    ) -> AbstractContextManager[BlockingLeadership]:
+        """Be elected, and lead while the block runs: `with session.lead("db/primary", b"n1") as leadership: ...`.
+
+        Candidates are elected in the order of their arrival. Others see `value` through `BlockingClient.observe`.
+        `wait` is as for `lock`.
+
+        If the leadership is lost, `leadership.lost` is set. Calls that depend on it raise `LeadershipLost`, and so does
+        the end of the block.
+        """
+        return self._context(BlockingLeadership, Terms([election_of(self._holder.lease_deadline, name, value)], wait))
+
+    # -- jobs
+
+    @checked
+    def once(
+        self,
+        name: Key,
+        work: Callable[[blocking_runs.BlockingRun], object],
+        *,
+        every: float | str | timedelta | None = None,
+        cron: str | None = None,
+        timezone: str | None = None,
+        id: Key | None = None,  # noqa: A002
+        at_most_once: bool = False,
+        wait: float | None = None,
+    ) -> bool:
+        """Run `work(run)` in one caller of many, once for each period or id. Return whether this caller has run it.
+
+        - `every`: the period, in seconds or as text such as `"1h"`. This host's clock says which period it is.
+        - `cron`: a schedule such as `"0 3 * * 1-5"`. A period lasts from one firing to the next.
+        - `timezone`: the zone of the schedule, such as `"Europe/Berlin"`. The job stores it. The default is the job's
+          stored zone, or this host's zone for a new job.
+        - `id`: a text in place of a period, such as the version of a migration.
+        - `at_most_once`: never repeat a run that began. Raises `RunFailed` if that run has not succeeded, or if the
+          period began before a restore of the cluster and has no record.
+        - `wait`: as for `lock`, but by default ten periods, or a day for an id.
+
+        The other callers wait for the success. If the work raises, its caller gets the error, and the next one runs it.
+        Runs of one name never overlap, because each holds a lock. Losing that lock raises `LockLost`.
+
+        A crash between the work and its record repeats the work. A period or id that the job may have forgotten raises
+        `RunFailed`.
+        """
+        work_functions.require_plain(work)
+        job = jobs.job_of(name, every, id, at_most_once, time.time, cron, timezone)
+        caller = jobs.caller_of(self._holder.lease_deadline, job, jobs.class_name)
+        wait = job.default_wait_s if wait is None else wait
+        try:
+            with self._work_context(blocking_runs.BlockingRun, caller, wait) as run:
+                work_functions.require_done(work(run))
+        except jobs.AlreadyDone:
+            return False
+        return True
+
+    @checked
+    def partitions(
+        self, group: Key, names: Iterable[Key], work: Callable[[partitioning.BlockingPartition], object]
+    ) -> None:
+        """Share `names` evenly among the workers of `group`, and run `work(partition)` for each name owned here.
+
+        Each name gets a thread. The work must return when `partition.lost` is set, and only then does the name move to
+        another worker. When a worker joins or leaves, only its share moves. While the workers have different lists, a
+        name goes to a worker that lists it.
+
+        If the work returns, this worker keeps the name. If the work raises, this worker leaves the group, and the call
+        raises that error. The call returns when the session is closed. It raises `LockLost` or `SessionLost` if the
+        session is lost.
+        """
+        work_functions.require_plain(work)
+        partitioning.work_on_share_in_threads(
+            self._holder, partitioning.worker_of(self._holder.lease_deadline, group, names), work
+        )
+
+    # -- service discovery
+
+    @checked
+    def register(
+        self,
+        service: Key,
+        address: str,
+        *,
+        metadata: Mapping[str, Any] | None = None,
+        check: str | Callable[[], object] | None = None,
+        check_interval: float = CHECK_INTERVAL_S,
+        check_timeout: float | None = None,
+        fail_after: int = FAIL_AFTER,
+        pass_after: int = PASS_AFTER,
+    ) -> blocking_registration.BlockingRegistration:
+        """Register an instance of `service` while the block runs, for `BlockingClient.discover` to find.
+
+        - `address`: where users reach the instance.
+        - `metadata`: what else users should know, as JSON.
+        - `check`: a health check; the instance is registered only while it passes. `"tcp://host:port"` must accept a
+          connection. `"http://host:port/path"` must answer a GET with a status from 200 to 399, after up to five
+          redirects with the same scheme, host and port. A function must return None or something true: False, 0 and an
+          empty list fail, as an exception does.
+        - `check_interval`: seconds from one check to the next.
+        - `check_timeout`: seconds after which a check fails; by default `check_interval`.
+        - `fail_after`: this many failures in a row deregister the instance. The first check alone sets the initial
+          state.
+        - `pass_after`: this many passes in a row register it again.
+
+        A check function runs in a thread of its own, and is not interrupted.
+
+        The end of the block removes the instance at once. After a crash, it is removed when the lease expires. A
+        session can register one instance of a service; use another session for the next one.
+
+        An outage of the cluster does not end the block or keep it from starting: the client registers the instance as
+        soon as it can. If the session is lost, the client registers the instance again under a new lease. Entering
+        raises `SessionLost` if the session was lost before.
+        """
+        instance = registrar.Registrar(service, address, metadata, is_healthy=check is None)
+        schedule = None if check is None else checks.schedule_of(check, check_interval, check_timeout)
+        return blocking_registration.BlockingRegistration(
+            self._holder, instance, checks.Health(fail_after, pass_after), schedule
+        )

@@ -255,7 +255,7 @@ class BlockingDriver(Unpicklable):
             # from this thread.
             with suppress(CoordError):
                 for session in portal.sessions.keepalive.sessions():
-                    self.send(lease_revoke(session.lease), self.cleanup_timeout_s)
+                    self.send(lease_revoke(session.lease_deadline.lease), self.cleanup_timeout_s)
         self.is_closed = True
         if portal is not None and not sys.is_finalizing():
             portal.close()

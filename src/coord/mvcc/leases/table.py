@@ -141,7 +141,7 @@ class LeaseTable:
         holder = self.holders.get(lease)
         notes = self._notes.get(lease, {})
         if holder is not None or notes:
-            row += holder and holder.to_wire(), [[key, *note] for key, note in notes.items()]
+            row += holder and holder._to_wire(), [[key, *note] for key, note in notes.items()]
             return [*row, True] if lease in self.sessions else row
         return row if row[2] else row[:2]
 

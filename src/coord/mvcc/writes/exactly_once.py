@@ -71,7 +71,7 @@ def _put_digest(key: bytes, value: bytes) -> bytes:
 
 def error_answer(revision: int, error: ApiError) -> Answer:
     """Return the answer for an error."""
-    return revision, False, NULL + encode(error.to_wire())
+    return revision, False, NULL + encode(error._to_wire())
 
 
 def answer_gone(revision: int, *, succeeded: bool) -> Answer:

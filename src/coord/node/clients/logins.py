@@ -512,7 +512,7 @@ class Logins(Part):
             try:
                 check_permission_range(*arguments[2:])
             except ApiError as error:
-                return Resolved.REFUSED, error.to_wire()
+                return Resolved.REFUSED, error._to_wire()
         if op != Op.AUTH_ENABLE:
             return None
         if self.are_members_open() and not (arguments and arguments[0]):
@@ -520,7 +520,7 @@ class Logins(Part):
                 "coord: the members communicate without TLS, so anyone who reaches a peer port could bypass "
                 "authentication: give the members certificates, or run 'coord auth enable --insecure'"
             )
-            return Resolved.REFUSED, FailedPrecondition(text).to_wire()
+            return Resolved.REFUSED, FailedPrecondition(text)._to_wire()
         return Resolved.TOKEN_KEY, self.random(32)
 
     def random(self, size: int) -> bytes:

@@ -41,4 +41,4 @@ class Listing:
         urls = member.given_urls or tuple(
             self.given.get(url) or self.scheme + url.removeprefix("http") for url in member.peer_urls
         )
-        return evolve(member, peer_urls=urls, given_urls=()).to_wire()
+        return evolve(member, peer_urls=urls, given_urls=())._to_wire()

@@ -25,7 +25,7 @@ def reply_value(request_id: int, revision: int, result: Any) -> bytes:
 
 def reply_error(request_id: int, revision: int, error: ApiError) -> bytes:
     """Return the reply of a request that failed."""
-    return b"\x84" + uint(request_id) + uint(revision) + NULL + encode(error.to_wire())
+    return b"\x84" + uint(request_id) + uint(revision) + NULL + encode(error._to_wire())
 
 
 def reply_answer(request_id: int, answer: Answer) -> bytes:

@@ -214,5 +214,5 @@ def describe(code: Any, arguments: Any, error: ApiError | None) -> dict[str, obj
     return {
         "operation": shape.name if shape else None,
         "prefix": start[: start.rfind(b"/") + 1] or start or None,
-        "outcome": "done" if error is None else error.to_wire()[0],
+        "outcome": "done" if error is None else error._to_wire()[0],
     }

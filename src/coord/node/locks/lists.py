@@ -51,7 +51,7 @@ def holder_for(machine: StateMachine, user: str, lease: int) -> list[Any] | None
         keys = islice(auth.leases.attached(lease), slice_keys())
         if not permissions.has(Access.READ, b"\0", None) and not any(key in permissions.reads for key in keys):
             return None
-    return holder.to_wire()
+    return holder._to_wire()
 
 
 @define
@@ -189,7 +189,7 @@ class LockLists:
     def _status(self, lease: int) -> list[Any]:
         holder = self.machine.lease_holder(lease)
         left_s = max(self.leases.remaining_s(lease), 0)
-        return [lease, left_s, self.machine.lease_ttl(lease), holder and holder.to_wire()]
+        return [lease, left_s, self.machine.lease_ttl(lease), holder and holder._to_wire()]
 
     def _value(self, key: bytes) -> bytes:
         record = self.machine.get(key)

@@ -153,7 +153,7 @@ class FanOut(Part):
                 error = _BUSY
             else:
                 self._posted_bytes[to] += size_bytes
-        result, failure = (reply, None) if error is None else (None, error.to_wire())
+        result, failure = (reply, None) if error is None else (None, error._to_wire())
         message = CallReply(self.member_id, to, call.id, result, failure)
         if to == self.member_id:
             self.receive(message)

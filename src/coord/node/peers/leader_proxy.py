@@ -207,7 +207,7 @@ class LeaderProxy(Part):
         self.peers.send((CallReply(self.member_id, call.sender, call.id, reply),))
 
     def _reject(self, call: Call) -> None:
-        error = errors.no_leader().to_wire()
+        error = errors.no_leader()._to_wire()
         self.peers.send((CallReply(self.member_id, call.sender, call.id, None, error, is_unhandled=True),))
 
     def _on_reply(self, reply: CallReply) -> None:
@@ -228,7 +228,7 @@ class LeaderProxy(Part):
             self.outbox.reply(pending.request.sink, reply.result[:1] + uint(pending.request.request_id) + tail)
             self._note_if_late(pending, error)
         else:
-            self._fail(pending, ApiError.from_wire(list(reply.error or _LOST.to_wire())))
+            self._fail(pending, ApiError.from_wire(list(reply.error or _LOST._to_wire())))
 
     def _wait_again(self, pending: _Pending) -> None:
         pending.sent_to = 0

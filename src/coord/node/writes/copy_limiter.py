@@ -77,9 +77,9 @@ class CopyLimiter:
                 self._pending_bytes = sum(waiter.copied_bytes for waiter in self.pending())
             size_bytes = sum(map(self._size, keys))
             if size_bytes > ENTRY_COPIED_BYTES_MAX:
-                resolved[position] = (Resolved.REFUSED, _TOO_MUCH.to_wire())
+                resolved[position] = (Resolved.REFUSED, _TOO_MUCH._to_wire())
             elif not self.fits(write, self._pending_bytes + size_bytes):
-                resolved[position] = (Resolved.REFUSED, errors.no_space().to_wire())
+                resolved[position] = (Resolved.REFUSED, errors.no_space()._to_wire())
             else:
                 self._pending_bytes += size_bytes
                 copied[position] = Copied(size_bytes, len(keys) * self.max_request_bytes)

@@ -115,7 +115,7 @@ def test_a_wait_must_be_a_number_above_zero() -> None:
 def test_a_round_keeps_to_the_clusters_limit_on_compares() -> None:
     async def scenario(node: MachineNode, network: Network, opened: list[Client]) -> None:
         async with opened[0].session() as session:
-            session.driver.core.max_txn_ops = 5
+            session._holder.driver.core.max_txn_ops = 5
             async with session.double_barrier(NAME, 1) as barrier:
                 assert barrier._party.ops_max == 5
 

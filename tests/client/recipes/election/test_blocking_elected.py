@@ -7,7 +7,7 @@ import threading
 import pytest
 
 import coord
-from coord.client.recipes.locks.election.sync import BlockingLeadership
+from coord.client.recipes.election import BlockingLeadership
 from coord.client.sync.client import BlockingClient
 from coord.errors import ClientClosed, LeadershipLost
 from tests.client.recipes.blocking_rig import ManualClock, a_client, ended, in_thread, served, wait_until

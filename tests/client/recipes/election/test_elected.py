@@ -10,7 +10,7 @@ import trio
 
 import coord
 from coord.client.client import Client
-from coord.client.recipes.locks.election.aio import Leadership
+from coord.client.recipes.election import Leadership
 from coord.errors import NotFound, OutOfRange, Unavailable
 from coord.protocol.ops import Op
 from tests.client.recipes.async_rig import ONE, run_scenario

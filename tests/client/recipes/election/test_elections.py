@@ -6,7 +6,7 @@ import pytest
 import trio
 
 from coord.client.client import Client
-from coord.client.recipes.locks.election.aio import Leadership
+from coord.client.recipes.election import Leadership
 from coord.client.recipes.views.observer.aio import Observation
 from coord.client.recipes.views.observer.state import Owner, owner_among
 from coord.errors import ClientClosed, FenceLost, LeadershipLost, LockTimeout, SessionLost

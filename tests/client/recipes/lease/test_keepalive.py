@@ -157,12 +157,12 @@ def test_a_session_whose_thread_cannot_be_started_leaves_no_lease(monkeypatch: p
             pass
 
 
-def test_a_release_that_is_left_to_the_background_is_done_before_the_next_claim() -> None:
-    """S26: the session removes the key before it claims the name again."""
+def test_a_release_that_is_left_to_the_background_is_done_before_the_next_lock() -> None:
+    """S26: the session removes the key before it takes the name again."""
     with served() as (node, listener), a_client(listener) as client, client.session(ttl=9) as session:
         lock = session.lock("a").__enter__()
         with listener.lock:
-            lock._entered.leave_soon()
+            lock._held.entered.leave_soon()
             assert node.keys_below(b"a/") == [lock.key]
         with session.lock("a", wait=5) as again:
             assert again.fence > lock.fence

@@ -9,8 +9,8 @@ import trio
 
 import coord
 from coord.client.client import Client
+from coord.client.recipes.election import Leadership
 from coord.client.recipes.lease.deadline import LeaseDeadline
-from coord.client.recipes.locks.election.aio import Leadership
 from coord.errors import LeadershipLost, LockLost
 from coord.limits import LEASE_TTL_S_MAX
 from coord.types import LeaseId
@@ -32,8 +32,8 @@ def test_a_margin_lengthens_the_lease_and_changes_no_timer(caplog: pytest.LogCap
                 assert len(node.renewals) == 10
                 assert lock.remaining_s == session.remaining_s == pytest.approx(4.4, abs=0.1)
             assert lock.remaining_s == 0 < session.remaining_s
-        async with session.again(), session.clone() as replacement:
-            assert (granted_s(node), replacement.ttl_s) == ([66, 66], 6)
+        async with session.again(), session._holder.clone() as replacement:
+            assert (granted_s(node), replacement.lease_deadline.ttl_s) == ([66, 66], 6)
 
     run_scenario(scenario)
     assert not caplog.records

@@ -88,7 +88,7 @@ def test_a_paused_holder_that_closes_at_once_reports_once(has_session: bool, is_
                     scene.hang_up()
         ((lease, cause, reason, ago_ms, ttl_s, keys),) = scene.node.reports
         assert (cause, ttl_s, keys) == ("paused", 10, [b"team/a/%x" % lease])
-        assert str(lock.loss_error()).endswith(f"is lost: {reason}")
+        assert str(lock._held.loss_error()).endswith(f"is lost: {reason}")
         assert 21_000 <= ago_ms < 21_500
 
     play(test)
@@ -243,7 +243,7 @@ def test_refused_renewals_are_named_and_reported(error: ApiError) -> None:
 def test_a_refusal_is_named_while_the_client_still_tries_to_log_in() -> None:
     async def test(scene: Scene) -> None:
         async with scene.connect() as client, client.session() as session:
-            session.driver.core.log_in = lambda _: True  # as a client with a profile does
+            session._holder.driver.core.log_in = lambda _: True  # as a client with a profile does
             scene.node.errors[Method.LEASE_KEEP_ALIVE] = Unauthenticated("etcdserver: invalid auth token")
             await session.wait_lost()
             assert session.why_lost == f"{LATE}, because its renewals were refused: etcdserver: invalid auth token"

@@ -73,7 +73,7 @@ def test_the_deleted_key_does_not_hide_the_pause() -> None:
         async def hold() -> None:
             async with opened[0].session() as session, session.lock("a") as lock:
                 clock.jump(30)
-                lock.end("its key was deleted")
+                lock._held.end("its key was deleted")
 
         with pytest.raises(LockLost, match="because this process was paused"):
             await hold()

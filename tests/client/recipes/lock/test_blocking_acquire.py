@@ -60,7 +60,7 @@ def test_a_lost_lock_is_taken_anew(client, make, is_session, wait):
 @kinds
 @pytest.mark.parametrize("wait", [None, 0])
 def test_a_lock_is_taken_anew_before_its_watch_has_seen_the_loss(client, make, wait, monkeypatch):
-    monkeypatch.setattr("coord.client.recipes.locks.lock.ownership.WATCH_DELAY_S", 60)
+    monkeypatch.setattr("coord.client.recipes.lock.held.WATCH_DELAY_S", 60)
     first = make(client).acquire()
     client.delete(first.key)
     with pytest.raises(FenceLost):
@@ -116,7 +116,7 @@ def test_reentrant_enters_no_acquired_lock_and_acquires_none_of_a_block(client):
     with lock as outer:
         with lock as inner:
             assert inner.fence == outer.fence
-            assert not inner.leave("an inner block frees nothing")
+            inner._held.resign("an inner block frees nothing")
         with pytest.raises(ValueError, match="only allows a nested `with` block"):
             lock.acquire()
         client.put("k", b"", fence=outer)

@@ -10,7 +10,7 @@ from contextlib import nullcontext
 
 import pytest
 
-from coord.client.recipes.locks.session_pool import aio
+from coord.client.recipes.lock import acquisition
 from coord.errors import ClientClosed, FenceLost, LockLost, LockTimeout, LockUnreachable
 from tests.client.recipes.blocking_rig import a_client, pool_in, served, wait_until
 
@@ -51,7 +51,7 @@ def test_threads_take_turns(listener, client):
 
 @pytest.mark.parametrize("make", [lambda client: client.read_lock("a"), lambda client: client.semaphore("a", 3)])
 def test_sharers_hold_together_and_their_sessions_end(listener, client, make, monkeypatch):
-    monkeypatch.setattr(aio, "IDLE_CHECK_S", 0.1)
+    monkeypatch.setattr(acquisition, "IDLE_CHECK_S", 0.1)
     shared = make(client)
     together = threading.Barrier(3)
 
@@ -213,11 +213,11 @@ def test_a_wait_for_a_permit_in_this_client_ends(client):
 
 
 def test_the_first_session_stays_while_it_is_unused(client, monkeypatch):
-    monkeypatch.setattr(aio, "IDLE_CHECK_S", 0.02)
+    monkeypatch.setattr(acquisition, "IDLE_CHECK_S", 0.02)
     with client.lock("a") as lock:
         pass
     time.sleep(0.2)
-    assert not lock._inner._session.is_lost
+    assert not lock._held.inner.session._holder.lease_deadline.is_lost
 
 
 @pytest.mark.parametrize("name", ["a", "b", "c"])

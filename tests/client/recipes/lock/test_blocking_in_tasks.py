@@ -83,7 +83,7 @@ def test_a_loss_cancels_the_block(client, backend, how):
     losses = {
         "delete": lambda lock: client.delete(lock.key),
         "close": lambda lock: client.close(),
-        "end": lambda lock: lock.end("the program has said so"),
+        "end": lambda lock: lock._held.end("the program has said so"),
     }
 
     async def main():

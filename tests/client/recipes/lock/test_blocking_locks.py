@@ -13,7 +13,7 @@ import pytest
 
 import coord
 from coord.client.clock import boot_time
-from coord.client.recipes.locks.blocking_session import BlockingSession
+from coord.client.recipes.session import BlockingSession
 from coord.client.sync.client import BlockingClient
 from coord.errors import FenceLost, LockLost, LockTimeout, SessionLost
 from tests.client.recipes.blocking_rig import ManualClock, a_client, ended, in_thread, pool_in, served, wait_until
@@ -55,7 +55,9 @@ def test_a_release_in_the_background_needs_no_answer_and_each_block_has_a_new_fe
         with lock as held:
             node.is_silent = True
         assert held.is_lost
-        assert not session.claims, "a release that waited in vain would have left a pending delete"
+        assert not session._holder.inner.keys.reservations, (
+            "a release that waited in vain would have left a pending delete"
+        )
         node.is_silent = False
 
 
@@ -271,7 +273,7 @@ def test_an_old_fence_is_refused_after_the_lock_changed_hands() -> None:
             with session.lock("a") as lock:
                 guard = [lock.key, lock.fence]
             with other.session() as next_session, next_session.lock("a"):
-                lock._why_lost = lock._inner._why_lost = ""  # as if this process had been paused since
+                lock._held.why_lost = lock._held.inner.why_lost = ""  # as if this process had been paused since
                 with pytest.raises(FenceLost):
                     client.put("k", b"v", fence=lock)
         assert guard[0] not in node.keys_below(b"")
@@ -303,11 +305,11 @@ def test_a_fork_leaves_the_child_no_lock_of_a_thread_that_it_does_not_have() -> 
         jobs = client.queue("jobs")
         jobs.put(b"1")
         with client.session() as session, session.lock("a") as lock:
-            with jobs._get_lock:
+            with jobs._get_lock.current:
                 child = os.fork()
                 if not child:
                     signal.alarm(5)
-                    lock.leave("the child leaves")
+                    lock._held.resign("the child leaves")
                     os._exit(jobs.get() != b"1")
             assert os.waitpid(child, 0)[1] == 0
             assert len(node.keys_below(b"a/")) == 1

@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from coord.client.recipes.locks.blocking_session import BlockingSession
+from coord.client.recipes.session import BlockingSession
 from coord.client.sync.client import BlockingClient
 from coord.errors import ClientClosed, LockLost, LockTaken, OwnershipLost, SessionLost
 from tests.client.recipes.blocking_rig import a_client, ended, in_thread, served, wait_until
@@ -43,8 +43,8 @@ def a_session() -> Iterator[tuple[MachineNode, BlockingClient, BlockingSession]]
     with served() as (node, listener), a_client(listener) as client, client.session() as session:
         yield node, client, session
         assert node.keys_below(b"a/") == []
-        assert not session.claims
-        assert session._inner.dependents == {}
+        assert not session._holder.inner.keys.reservations
+        assert session._holder.inner.dependents == {}
         session.check()
 
 
@@ -105,7 +105,7 @@ def test_the_end_of_the_session_ends_all_waits() -> None:
             shared = session.lock("a")
             shared.__enter__()
             threads = [in_thread(shared.__enter__) for _ in range(3)]
-            wait_until(lambda: len(session.claims._queues[b"a/%x" % session.lease]) == 4)
+            wait_until(lambda: len(session._holder.inner.keys.reservations._queues[b"a/%x" % session.lease]) == 4)
         for thread, raised in threads:
             ended(thread)
             assert [type(error) for error in raised] == [SessionLost]

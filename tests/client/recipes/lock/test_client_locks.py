@@ -113,9 +113,9 @@ async def test_wait_covers_the_turn_and_all_names(node, client, other):
             await hold(client.lock("a", "b"), 0)
         assert node.keys_below(b"") == [blocker.key]
     assert not client._sessions.blocks
-    claims = client._sessions.session(10, 0).session._claims
-    assert not claims
-    assert not claims._by_task
+    reservations = client._sessions.session(10, 0).session.keys.reservations
+    assert not reservations
+    assert not reservations._by_task
 
 
 @with_two_clients

@@ -155,7 +155,7 @@ def test_a_normal_end_fails_no_write_that_is_under_way(write, is_nested):
 
         def release_first(guard, code, arguments):
             if repr(lock.key) in repr(arguments) and code == Op.TXN and node.keys_below(b"b/"):
-                lock._leave_block(None)
+                lock._held.leave_block(None)
                 overtaken.append(guarded(None, Op.DELETE_RANGE, [lock.key]))
             return guarded(guard, code, arguments)
 
@@ -192,7 +192,7 @@ def test_a_task_is_fenced_while_the_block_runs_and_not_afterwards(is_lost):
                     nursery.start_soon(task)
                     await was_refused.wait()
                     if is_lost:
-                        node.expire(lock._contender.lease_deadline.lease)
+                        node.expire(lock._held.contender.lease_deadline.lease)
                         await trio.sleep_forever()
             has_ended.set()
             await client.put("l", b"2")

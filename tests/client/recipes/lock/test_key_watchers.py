@@ -6,7 +6,7 @@ import pytest
 import trio
 
 from coord.client.client import Client
-from coord.client.recipes.locks.lock.ownership import WATCH_DELAY_S, KeyWatchers
+from coord.client.recipes.lock.held import WATCH_DELAY_S, KeyWatchers
 from coord.client.recipes.session import Session
 from coord.errors import LockLost
 from coord.loops.current import current_loop
@@ -19,7 +19,7 @@ class Owned:
     """An ownership, which may be lost already."""
 
     def __init__(self, *, is_lost: bool = False) -> None:
-        self._is_over = is_lost
+        self.is_over = is_lost
         self.is_watched = False
 
     async def watch_key(self) -> None:
@@ -78,7 +78,7 @@ def test_a_lock_released_before_its_watch_begins_is_not_watched() -> None:
         async with opened[0].session(ttl=9) as session, session.lock("a") as lock:
             pass
         with trio.fail_after(1):
-            await lock.watch_key()
+            await lock._held.watch_key()
 
     run_scenario(scenario)
 

@@ -6,7 +6,7 @@ import pytest
 import trio
 
 from coord.client.client import Client, connect
-from coord.client.recipes.locks.lock.aio import Lock
+from coord.client.recipes.lock.lock import Lock
 from coord.client.recipes.session import Session
 from coord.errors import (
     DeadlineExceeded,
@@ -399,7 +399,7 @@ def test_a_block_leaves_its_scope_even_if_no_request_can_be_sent() -> None:
                 lock = session.lock("a")
                 await lock.__aenter__()
                 opened[0]._driver.close()
-                session.lease_deadline.lose("it was closed")
+                session._holder.lease_deadline.lose("it was closed")
                 with pytest.raises(LockLost, match="closed"):
                     await lock.__aexit__(None, None, None)
                 await trio.lowlevel.checkpoint()

@@ -109,8 +109,8 @@ def test_cancelling_a_lock_at_every_await(use: Use) -> None:
                 assert set(node.keys_below(b"held/")) <= {held}
                 assert node.keys_below(b"a/") == node.keys_below(b"rw/") == node.keys_below(b"s/") == []
                 assert_clean(node, mine, 2, tasks, 0)
-                assert not session._claims
-                assert session.dependents == {}
+                assert not session._holder.keys.reservations
+                assert session._holder.dependents == {}
                 await trio.sleep(11)
                 if has_ended:
                     assert step >= 2
@@ -141,6 +141,6 @@ def test_cancelling_while_the_node_is_silent_takes_a_moment_and_leaves_a_pending
             async with session.lock("a", wait=30) as lock:
                 assert node.keys_below(b"a/") == [lock.key]
             assert node.keys_below(b"a/") == []
-            assert not session._claims
+            assert not session._holder.keys.reservations
 
     run_scenario(scenario)

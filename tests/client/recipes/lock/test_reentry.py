@@ -42,7 +42,7 @@ def test_a_task_enters_again_or_fails_at_once(is_session, outer, inner, reentran
                 await opened[0].put("k", b"", fence=first)
             assert node.keys_below(b"a/") == []
             await hold(KINDS[inner](source, wait=0), 0)
-            assert not (source._holders if is_session else source._sessions.holders)
+            assert not (source._holder.holders if is_session else source._sessions.holders)
 
     run_scenario(scenario)
 

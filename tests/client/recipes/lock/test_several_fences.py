@@ -7,7 +7,7 @@ from coord import op
 from coord.client import fence_txn
 from coord.client.fence import FENCES_MAX, KeyFence, all_fences, fence_text
 from coord.client.recipes.lease.deadline import LeaseDeadline
-from coord.client.recipes.locks.lock.multiple_names import enter_if_free, locks_of
+from coord.client.recipes.lock.contender import enter_if_free, locks_of
 from coord.codec import encode
 from coord.errors import FenceLost, LockLost, OutcomeUnknown, PutsFailed
 from coord.limits import ANSWER_BYTES_KEPT

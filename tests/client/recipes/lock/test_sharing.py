@@ -52,8 +52,8 @@ def a_scenario(work: Callable[[MachineNode, Session, Client], Any]) -> None:
             await work(node, session, client)
             await run_until_idle()
             assert node.keys_below(b"a/") == []
-            assert not session._claims
-            assert session.dependents == {}
+            assert not session._holder.keys.reservations
+            assert session._holder.dependents == {}
             session.check()
             assert not other_tasks.cancel_called
             await client.put("alive", b"")

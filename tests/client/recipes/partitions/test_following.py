@@ -10,7 +10,7 @@ import pytest
 import trio
 
 from coord.client.client import connect
-from coord.client.recipes.workers.partitions.aio import _Follower
+from coord.client.recipes.partitions import _Follower
 from coord.codec import encode
 from coord.errors import PermissionDenied, ResourceExhausted
 from coord.protocol.ops import Method, Op

@@ -6,8 +6,9 @@ from collections.abc import Iterable
 from typing import Any
 
 import pytest
+import trio
 
-from coord.client.recipes.partitions import HeldName, Worker, worker_of
+from coord.client.recipes.partitions import Partition, Worker, _HeldName, worker_of
 from coord.client.steps import Steps
 from coord.errors import OwnershipLost
 from coord.protocol.ops import Op
@@ -39,7 +40,8 @@ def test_the_error_of_a_lost_partition_says_what_to_ask_for() -> None:
     worker = a_worker(node, 1, ["a b"])
     started(node, worker)
     outcome_of(node, worker.read())
-    text = str(HeldName(outcome_of(node, worker.next_changes())[1]).loss())
+    (contender,) = outcome_of(node, worker.next_changes())[1]
+    text = str(Partition(_HeldName(contender, trio.CancelScope())).loss())
     assert text.startswith("a b is lost: ")
     assert text.endswith("coord explain --lock 'g/partitions/owner/a b'")
 

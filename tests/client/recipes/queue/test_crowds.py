@@ -18,9 +18,9 @@ from coord.client import op
 from coord.client.client import Client
 from coord.client.recipes.queue import shared_search
 from coord.client.recipes.queue.head import Head, Stored, read_head
+from coord.client.recipes.queue.item import Item
 from coord.client.recipes.queue.offer import CANDIDATES_MAX, Candidates
 from coord.client.recipes.queue.put_and_get import Getter
-from coord.client.recipes.queue.queue import Item
 from coord.client.recipes.queue.shared_search import SharedSearch, search_of
 from coord.client.recipes.runner import run
 from coord.client.recipes.session import Session

@@ -133,7 +133,7 @@ def test_a_block_that_ends_while_an_answer_is_gone_no_longer_fences_the_put():
     async def scenario(node, _, opened):
         def end_block(guard, code, arguments):
             node.guarded = guarded
-            lock._leave_block(None)
+            lock._held.leave_block(None)
             raise AnswerGone("too large", 2, False)
 
         queue = opened[0].queue("q")

@@ -146,7 +146,7 @@ class _WatchPrinter:
                 self._is_behind = False
                 self._request_progress()
             except ApiError as error:
-                self._report_canceled(error, self._watch.header(Revision(0)))
+                self._report_canceled(error, self._watch._feed.header(Revision(0)))
             else:
                 self._request_progress_while_busy()
 
@@ -169,7 +169,7 @@ class _WatchPrinter:
         self._watch.request_progress()
 
     def _show(self, batch: Batch) -> None:
-        header = self._watch.header(batch.revision)
+        header = self._watch._feed.header(batch.revision)
         with self._lock:
             if not batch.events and not isinstance(self._printer, JsonLinesPrinter):
                 show(b"progress notify: %d\n" % batch.revision)

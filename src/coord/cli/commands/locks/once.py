@@ -16,12 +16,12 @@ from coord.cli.guarded_command import Stopped, run_guarded
 from coord.cli.signals import TTL, Interrupted, interrupted_waiting, interruptible, ttl_of
 from coord.cli.stdio import show_message
 from coord.cli.waiting import holding
-from coord.client.recipes.locks.blocking_session import BlockingSession
+from coord.client.recipes.lock.lock import AcquirableLock
+from coord.client.recipes.session import BlockingSession
 from coord.client.recipes.workers.once.periods import Every
 from coord.client.recipes.workers.once.steps import AlreadyDone, caller_of, class_name, job_of
 from coord.client.recipes.workers.once.sync import BlockingRun
 from coord.client.recipes.workers.work.steps import TimeLimitExceeded, Work
-from coord.client.recipes.workers.work.sync import BlockingWorkContext
 from coord.tools.errors import CommandError, bad_arguments
 from coord.tools.guardian.launcher import check_executable
 
@@ -54,8 +54,8 @@ def _once(line: Parsed, settings: Settings) -> None:
         raise bad_arguments("--time-limit must be longer than 0s: leave it out for no limit", f"coord once {_USAGE}")
     check_executable(command)
 
-    def begin(session: BlockingSession, left_s: float | None) -> BlockingWorkContext[BlockingRun]:
-        return BlockingWorkContext(session, BlockingRun, caller_of(session.lease_deadline, job, _describe), left_s)
+    def begin(session: BlockingSession, left_s: float | None) -> AcquirableLock[BlockingRun]:
+        return session._work_context(BlockingRun, caller_of(session._holder.lease_deadline, job, _describe), left_s)
 
     # The `signals` stack keeps the signal forwarding in place until the client has closed. Otherwise a signal just
     # after the command's exit could prevent its success from being recorded.
@@ -90,8 +90,8 @@ def _time_limit(run: BlockingRun, limit_s: float | None) -> Iterator[Callable[[]
 
     def end() -> None:
         passed.set()
-        cast("Work", run._contender).note_outcome(error)
-        run.end(str(error))
+        cast("Work", run._held.contender).note_outcome(error)
+        run._held.end(str(error))
 
     timer = threading.Timer(min(limit_s, threading.TIMEOUT_MAX), end)
     timer.start()

@@ -16,7 +16,7 @@ from coord.cli.output.printer import RegistrationUpdate
 from coord.cli.signals import TTL, Interrupted, interrupted_waiting, interruptible, ttl_of
 from coord.cli.stdio import show, show_message
 from coord.cli.waiting import holding
-from coord.client.recipes.locks.blocking_session import BlockingSession
+from coord.client.recipes.session import BlockingSession
 from coord.client.recipes.views.registration.sync import BlockingRegistration
 from coord.text.quoting import quote
 from coord.tools.errors import bad_arguments

@@ -8,7 +8,7 @@ from __future__ import annotations
 import math
 from collections import Counter
 from collections.abc import Collection, Iterable, Sequence
-from typing import Final
+from typing import Final, Protocol
 
 from attrs import define, field
 
@@ -18,12 +18,11 @@ from coord.client.core.counters import Counters
 from coord.client.core.retry import is_refusal
 from coord.client.driver import Driver
 from coord.client.log import LOG
-from coord.client.recipes.lease.deadline import RENEWALS
+from coord.client.recipes.lease.deadline import RENEWALS, LeaseDeadline
 from coord.client.recipes.lease.reports import LossReports
 from coord.client.recipes.lease.revocations import Revocations
 from coord.client.recipes.lease.stalls import Stalls
 from coord.client.recipes.lease.watchdog import Watchdog
-from coord.client.recipes.locks.lease.state import LeaseState
 from coord.client.recipes.runner import run
 from coord.client.steps import call
 from coord.loops.loop import Nursery
@@ -43,6 +42,15 @@ POLL_S: Final = 1.0
 suspended, the event loop's timers may stop, but the lease clock keeps running."""
 
 
+class Leased(Protocol):
+    """A session whose lease is renewed."""
+
+    lease_deadline: LeaseDeadline
+
+    def end(self) -> None:
+        """Notify the locks and waits that depend on the session that its lease is lost."""
+
+
 def is_renewal_due(sent_at: float, ttl_s: int, now: float) -> bool:
     """Return whether a grant that was sent at `sent_at` took so long that the first renewal is already due.
 
@@ -51,7 +59,7 @@ def is_renewal_due(sent_at: float, ttl_s: int, now: float) -> bool:
     return now >= sent_at + ttl_s / RENEWALS
 
 
-def _note_refusal(sessions: Iterable[LeaseState], error: Exception | None) -> None:
+def _note_refusal(sessions: Iterable[Leased], error: Exception | None) -> None:
     if is_refusal(error):
         for session in sessions:
             session.lease_deadline.refusal = str(error)
@@ -67,7 +75,7 @@ class Renewals:
 
     clock: Clock
     counters: Counters = field(factory=Counters)
-    _due: dict[LeaseState, float] = field(factory=dict)
+    _due: dict[Leased, float] = field(factory=dict)
     _review_at: float = -math.inf
     _ttls: Counter[int] = field(factory=Counter)
     """How many of the leases have each TTL."""
@@ -75,24 +83,24 @@ class Renewals:
     def __bool__(self) -> bool:
         return bool(self._due)
 
-    def add(self, session: LeaseState) -> None:
+    def add(self, session: Leased) -> None:
         """Start to renew a lease that was just granted."""
         self._due[session] = session.lease_deadline.renewed_at + session.lease_deadline.ttl_s / RENEWALS
-        self._ttls[session.ttl_s] += 1
+        self._ttls[session.lease_deadline.ttl_s] += 1
         self._review_by(min(self._due[session], session.lease_deadline.expires_at))
 
-    def discard(self, session: LeaseState) -> None:
+    def discard(self, session: Leased) -> None:
         """Stop renewing a lease."""
         if self._due.pop(session, None) is not None:
-            self._ttls[session.ttl_s] -= 1
-            if self._ttls[session.ttl_s] <= 0:
-                del self._ttls[session.ttl_s]
+            self._ttls[session.lease_deadline.ttl_s] -= 1
+            if self._ttls[session.lease_deadline.ttl_s] <= 0:
+                del self._ttls[session.lease_deadline.ttl_s]
 
-    def sessions(self) -> list[LeaseState]:
+    def sessions(self) -> list[Leased]:
         """Return the sessions whose leases are renewed."""
         return list(self._due)
 
-    def pop_all(self) -> list[LeaseState]:
+    def pop_all(self) -> list[Leased]:
         """Stop renewing all leases, and return their sessions."""
         sessions = list(self._due)
         self._due = {}
@@ -105,7 +113,7 @@ class Renewals:
             session.lease_deadline.lose(why)
         self._review_by(self.clock())
 
-    def lost(self) -> list[LeaseState]:
+    def lost(self) -> list[Leased]:
         """Log and return the sessions that are lost. The caller must notify them, and `discard` them."""
         lost = [session for session in self._due if session.lease_deadline.is_lost]
         for session in lost:
@@ -113,7 +121,7 @@ class Renewals:
             LOG.warning("session %x is lost: %s", session.lease_deadline.lease, session.lease_deadline.why_lost)
         return lost
 
-    def pop_due(self) -> list[list[LeaseState]]:
+    def pop_due(self) -> list[list[Leased]]:
         """Return the sessions to renew now, in one list per request, and schedule their next renewal."""
         now = self.clock()
         if not any(due <= now for due in self._due.values()):
@@ -122,31 +130,31 @@ class Renewals:
             session for session, due in self._due.items() if due <= now + session.lease_deadline.ttl_s / BATCH_DIVISOR
         ]
         for session in batch:
-            if session.remaining_s < session.ttl_s / 2:
+            if session.lease_deadline.remaining_s < session.lease_deadline.ttl_s / 2:
                 self.counters.sessions_in_danger += 1
                 cause = session.lease_deadline.explain_delay()
                 LOG.warning(
                     "session %x will be lost in %.1f s unless its lease is renewed; the renewal is late%s",
-                    session.lease,
-                    session.remaining_s,
+                    session.lease_deadline.lease,
+                    session.lease_deadline.remaining_s,
                     cause,
                 )
             # Schedule the next renewal now, so that it is sent on time even if this request hangs.
             self._due[session] = now + session.lease_deadline.ttl_s / RENEWALS
         return [batch[start : start + LEASES_PER_REQUEST] for start in range(0, len(batch), LEASES_PER_REQUEST)]
 
-    def answered(self, sessions: Collection[LeaseState], sent_at: float, answer: Iterable[tuple[int, int]]) -> None:
+    def answered(self, sessions: Collection[Leased], sent_at: float, answer: Iterable[tuple[int, int]]) -> None:
         """Record the response to a renewal request. Leases that are missing from the response are retried soon."""
         granted = dict(answer)
         for session in sessions:
             if (ttl_s := granted.get(session.lease_deadline.lease)) is not None:
                 session.lease_deadline.acknowledged(sent_at, ttl_s)
-            if session in self._due and session.is_lost:
+            if session in self._due and session.lease_deadline.is_lost:
                 self._review_by(self.clock())
         if left := [session for session in sessions if session.lease_deadline.lease not in granted]:
             self.failed(left)
 
-    def failed(self, sessions: Collection[LeaseState]) -> None:
+    def failed(self, sessions: Collection[Leased]) -> None:
         """Record that a renewal request failed, and schedule an early retry for its leases."""
         pause_s = min(session.lease_deadline.ttl_s for session in sessions) / RENEWALS / BATCH_DIVISOR
         again = self.clock() + max(pause_s, RETRY_S_MIN)
@@ -155,14 +163,18 @@ class Renewals:
                 self._due[session] = min(self._due[session], again)
                 self._review_by(again)
 
-    def in_danger(self) -> list[LeaseState]:
+    def in_danger(self) -> list[Leased]:
         """Return the sessions that have less than half of their TTL left."""
         now = self.clock()
-        return [session for session in self._due if session.lease_deadline.expires_at - now < session.ttl_s / 2]
+        return [
+            session
+            for session in self._due
+            if session.lease_deadline.expires_at - now < session.lease_deadline.ttl_s / 2
+        ]
 
     def remaining_s(self) -> float:
         """Return the seconds until the first of the leases would be lost, if none were renewed."""
-        return min((session.remaining_s for session in self._due), default=math.inf)
+        return min((session.lease_deadline.remaining_s for session in self._due), default=math.inf)
 
     def long_stall_s(self) -> float:
         """Return how many seconds a stall must last to be logged, which depends on the shortest TTL."""
@@ -177,7 +189,7 @@ class Renewals:
         times = (min(due, session.lease_deadline.expires_at) for session, due in self._due.items())
         self._review_at = min(min(times, default=-math.inf), self.clock() + POLL_S)
         # Count again, because a renewal can grant another TTL.
-        self._ttls = Counter(session.ttl_s for session in self._due)
+        self._ttls = Counter(session.lease_deadline.ttl_s for session in self._due)
 
     def pause_s(self) -> float:
         """Return how long the renewal task can sleep until the next review."""
@@ -217,10 +229,10 @@ class KeepAlive:
         driver.lease_remaining_s = self._renewals.remaining_s
         driver.core.on_restored = self._lose_all
 
-    def add(self, session: LeaseState) -> None:
+    def add(self, session: Leased) -> None:
         """Start to renew a lease that was just granted."""
         self._note_run()
-        if not session.is_lost:
+        if not session.lease_deadline.is_lost:
             session.lease_deadline.stalls = self._stalls
         self._renewals.add(session)
         self._wakeup.set()
@@ -229,7 +241,7 @@ class KeepAlive:
             self._is_running = True
             self._watch()
 
-    def discard(self, session: LeaseState) -> None:
+    def discard(self, session: Leased) -> None:
         """Stop renewing a lease."""
         # Record any stall now. The program may close the session right after blocking the loop, before the renewal task
         # gets to run and notice.
@@ -237,7 +249,7 @@ class KeepAlive:
         self._renewals.discard(session)
         self._wakeup.set()
 
-    def sessions(self) -> list[LeaseState]:
+    def sessions(self) -> list[Leased]:
         """Return the sessions that are open."""
         return self._renewals.sessions()
 
@@ -268,7 +280,7 @@ class KeepAlive:
         core = self._driver.core
         if core.active is None:
             _note_refusal(sessions, core.rotation.error("no member accepts this client"))
-        by_lease = {session.lease: session for session in sessions}
+        by_lease = {session.lease_deadline.lease: session for session in sessions}
         for one in core._open_calls():
             if one.refusal is not None and not one.is_write and one.code == Method.LEASE_KEEP_ALIVE:
                 _note_refusal([by_lease[lease] for lease in one.arguments[0] if lease in by_lease], one.refusal)
@@ -308,7 +320,7 @@ class KeepAlive:
                 session.lease_deadline.lose(CLIENT_CLOSED)
                 session.end()
 
-    async def _renew(self, sessions: Sequence[LeaseState], sent_at: float) -> None:
+    async def _renew(self, sessions: Sequence[Leased], sent_at: float) -> None:
         try:
             ttl_s = min(session.lease_deadline.ttl_s for session in sessions)
             request = requests.lease_keep_alives([session.lease_deadline.lease for session in sessions], ttl_s)

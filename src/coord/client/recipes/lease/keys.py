@@ -1,36 +1,51 @@
-"""Tracks which task of a session is using each of its keys, and which tasks are waiting. This module does no I/O.
+"""The keys that a session's tasks put under its lease: which task may use each, and how each is deleted.
 
 S25: a session has only one key per lock name, and if two tasks shared that key, both would count as the holder. So a
-task must first claim the key here. Tasks that want an exclusive lock, or that enter the same lock object, wait for each
-other in order of arrival. Any other task, such as a second reader, is refused: it expects to hold the lock together
-with the first task, which one session cannot do.
+task must first reserve the key here. Tasks that want an exclusive lock, or that enter the same lock object, wait for
+each other in order of arrival. Any other task, such as a second reader, is refused: it expects to hold the lock
+together with the first task, which one session cannot do.
+
+`Reservations` decides whose turn it is, without doing I/O. `SessionKeys` waits for that turn, and sends the deletes.
 """
 
 from __future__ import annotations
 
+import math
 from collections import OrderedDict
 from collections.abc import Callable, Sequence
+from contextlib import suppress
+from functools import partial
 from typing import Final, Protocol
 
 from attrs import define, field
 
 from coord.client import requests
+from coord.client.driver import Driver
 from coord.client.fence import Fence
-from coord.client.steps import CallCluster, Steps, call
-from coord.errors import PermissionDenied
+from coord.client.recipes.lease.deadline import LeaseDeadline
+from coord.client.recipes.lease.reports import Holder, LossReports
+from coord.client.recipes.runner import run
+from coord.client.requests import Request
+from coord.client.steps import RETRY_S, CallCluster, Steps, StepsTimeout, call
+from coord.errors import ClientClosed, CoordError, FenceLost, LockTimeout, PermissionDenied
+from coord.loops.current import weak_task
+from coord.loops.loop import Loop, Nursery
 
 TAKES_TURNS: Final = object()
-"""The value of `Claim.shared` for exclusive locks. Tasks of one session that want the same exclusive lock always queue
-up for it, even if they use different lock objects."""
+"""The value of `Reservation.shared` for exclusive locks. Tasks of one session that want the same exclusive lock
+always queue up for it, even if they use different lock objects."""
 HELD_HERE: Final = "another task or thread of this process holds it or is waiting for it"
+_CLOSING_PASSES: Final = 3
+"""How many iterations of asyncio's event loop it takes until a dropped async generator has started to exit its `with`
+blocks."""
 
 
-class Claimant(Protocol):
+class KeyUser(Protocol):
     """An object that uses one of a session's keys for a task or thread, such as a lock contender or a barrier party."""
 
     @property
     def key(self) -> bytes:
-        """The key in the store that this claimant puts, and needs exclusive use of within the session."""
+        """The key in the store that this user puts, and needs exclusive use of within the session."""
 
     @property
     def name(self) -> str:
@@ -44,7 +59,7 @@ class Claimant(Protocol):
         """
 
     def leave(self) -> Steps[object]:
-        """Return the steps that delete the claimant's key from the store."""
+        """Return the steps that delete the user's key from the store."""
 
 
 def remove_key(key: bytes, lease: int, fence: Fence | None = None) -> Steps[bool]:
@@ -65,21 +80,14 @@ def remove_key(key: bytes, lease: int, fence: Fence | None = None) -> Steps[bool
     return True
 
 
-def remove_keys(claimants: Sequence[Claimant]) -> Steps[object]:
-    """Return the steps that delete the store keys of `claimants`, such as lock contenders, in a single write.
+def remove_keys(users: Sequence[KeyUser]) -> Steps[object]:
+    """Return the steps that delete the store keys of `users`, such as lock contenders, in a single write.
 
-    A single claimant supplies its own steps, through its `leave`.
+    A single user supplies its own steps, through its `leave`.
     """
-    if len(claimants) == 1:
-        return claimants[0].leave()
-    return call(requests.delete_keys([claimant.key for claimant in claimants]))
-
-
-class Dependent(Protocol):
-    """An object that must be notified when its session is lost or closed, such as a held lock."""
-
-    def end(self, why: str) -> None:
-        """React to the loss of the session."""
+    if len(users) == 1:
+        return users[0].leave()
+    return call(requests.delete_keys([user.key for user in users]))
 
 
 def _nobody_waits() -> None:
@@ -87,10 +95,10 @@ def _nobody_waits() -> None:
 
 
 @define(eq=False)
-class Claim:
+class Reservation:
     """A task's or thread's place in the local queue for one of the session's keys."""
 
-    claimant: Claimant
+    user: KeyUser
     shared: object
     """Identifies the lock object that the task entered, or is the sentinel `TAKES_TURNS` for an exclusive lock. A task
     may queue behind another task for the same key of the session only if both have the same value here. Otherwise it
@@ -98,83 +106,83 @@ class Claim:
     task: object
     """The task or thread that is using the session's key, or is waiting to use it."""
     wake: Callable[[], object] = _nobody_waits
-    """Called to wake the waiting task when this claim may have reached the front of the queue, or the session is
+    """Called to wake the waiting task when this reservation may have reached the front of the queue, or the session is
     lost."""
     is_pending_delete: bool = False
     """True if the task is done with the key, but the cluster has not yet confirmed the key's delete (S26)."""
 
 
 @define(eq=False)
-class Claims:
+class Reservations:
     """Local FIFO queues that let only one task at a time use each key of a session, such as its key for a lock.
 
     Joining and leaving never scan a queue, because thousands of tasks may join at once and must not stall the event
     loop.
     """
 
-    _queues: dict[bytes, OrderedDict[int, Claim]] = field(factory=dict)
-    """The queue of claims for each key. Each queue is indexed by `id(claimant)`, so that leaving it is fast."""
-    _by_task: dict[tuple[bytes, object], Claim] = field(factory=dict)
+    _queues: dict[bytes, OrderedDict[int, Reservation]] = field(factory=dict)
+    """The queue of reservations for each key. Each queue is indexed by `id(user)`, so that leaving it is fast."""
+    _by_task: dict[tuple[bytes, object], Reservation] = field(factory=dict)
     on_empty: Callable[[], object] = _nobody_waits
     """Called when no task is using or waiting for any of the session's keys any more."""
 
     def __bool__(self) -> bool:
         return bool(self._queues)
 
-    def join(self, claim: Claim) -> bool:
+    def join(self, reservation: Reservation) -> bool:
         """Queue a task for one of the session's keys, and return whether it is first and so can use the key at once.
 
         Raises `ValueError` if the same task already uses or awaits the key. It also does if the task ahead entered a
-        different lock object, unless the lock is exclusive (see `Claim.shared`).
+        different lock object, unless the lock is exclusive (see `Reservation.shared`).
         """
-        claimant = claim.claimant
-        queue = self._queues.get(claimant.key) or OrderedDict()
+        user = reservation.user
+        queue = self._queues.get(user.key) or OrderedDict()
         if queue:
-            own = self._by_task.get((claimant.key, claim.task))
+            own = self._by_task.get((user.key, reservation.task))
             if own is not None and not own.is_pending_delete:
-                raise reentry_error(claimant.name, "" if claim.shared is TAKES_TURNS else f"; {claimant.advice}")
+                raise reentry_error(user.name, "" if reservation.shared is TAKES_TURNS else f"; {user.advice}")
             last = next(reversed(queue.values()))
-            if last.shared is not claim.shared and not last.is_pending_delete:
+            if last.shared is not reservation.shared and not last.is_pending_delete:
                 raise ValueError(
-                    f"another task of this session already holds or is waiting for {claimant.name}: {claimant.advice}"
+                    f"another task of this session already holds or is waiting for {user.name}: {user.advice}"
                 )
-        queue[id(claimant)] = claim
-        self._queues[claimant.key] = queue
-        self._by_task[claimant.key, claim.task] = claim
+        queue[id(user)] = reservation
+        self._queues[user.key] = queue
+        self._by_task[user.key, reservation.task] = reservation
         return len(queue) == 1
 
-    def join_if_free(self, claimants: Sequence[Claimant], task: object) -> bool:
-        """Claim the keys of all `claimants` for `task` and return True, or claim none if any is already claimed."""
-        if any(claimant.key in self._queues for claimant in claimants):
+    def join_if_free(self, users: Sequence[KeyUser], task: object) -> bool:
+        """Reserve the keys of all `users` for `task` and return True, or none if any is already reserved."""
+        if any(user.key in self._queues for user in users):
             return False
-        for claimant in claimants:
-            self.join(Claim(claimant, TAKES_TURNS, task))
+        for user in users:
+            self.join(Reservation(user, TAKES_TURNS, task))
         return True
 
-    def first(self, key: bytes) -> Claim | None:
-        """Return the claim at the front of the queue for `key`, which has the use of the key, or None."""
+    def first(self, key: bytes) -> Reservation | None:
+        """Return the reservation at the front of the queue for `key`, which has the use of the key, or None."""
         queue = self._queues.get(key)
         return next(iter(queue.values())) if queue else None
 
-    def claimants(self) -> list[Claimant]:
+    def users(self) -> list[KeyUser]:
         """Return the objects, such as lock contenders, that currently have the use of one of the session's keys.
 
         Those that are queued behind another task, or whose key is being deleted, are left out.
         """
         firsts = (next(iter(queue.values())) for queue in self._queues.values())
-        return [claim.claimant for claim in firsts if not claim.is_pending_delete]
+        return [reservation.user for reservation in firsts if not reservation.is_pending_delete]
 
-    def has_turn(self, claim: Claim) -> bool:
-        """Return whether the task of `claim` is first among the session's tasks that want the same key."""
-        return self.first(claim.claimant.key) is claim
+    def has_turn(self, reservation: Reservation) -> bool:
+        """Return whether the task of `reservation` is first among the session's tasks that want the same key."""
+        return self.first(reservation.user.key) is reservation
 
-    def has_key(self, claimant: Claimant) -> bool:
-        """Return whether `claimant` is first in the queue for its key, and has not begun to delete it.
+    def has_key(self, user: KeyUser) -> bool:
+        """Return whether `user` is first in the queue for its key, and has not begun to delete it.
 
-        Only such a claimant may delete the key. A waiting claimant would delete it from under another task.
+        Only such a user may delete the key. A waiting user would delete it from under another task.
         """
-        first = self.first(claimant.key)
-        return first is not None and first.claimant is claimant and not first.is_pending_delete
+        first = self.first(user.key)
+        return first is not None and first.user is user and not first.is_pending_delete
 
     def has_pending_delete(self, key: bytes) -> bool:
         """Return whether the last user of `key` is done with it, but the key's delete is not confirmed yet."""
@@ -185,21 +193,21 @@ class Claims:
         """Return whether `key` is being deleted and no task is waiting for it, so that a newcomer would get it next."""
         return self.has_pending_delete(key) and len(self._queues[key]) == 1
 
-    def leave(self, claimant: Claimant, *, pending_delete: bool = False) -> None:
-        """Remove the claimant from the queue for its key, and wake the first claim that remains.
+    def leave(self, user: KeyUser, *, pending_delete: bool = False) -> None:
+        """Remove the user from the queue for its key, and wake the first reservation that remains.
 
-        With `pending_delete`, the claim is only marked, and keeps the next claim waiting until `leave` is called again
-        after the delete. Calling this for a claimant that has already left is harmless.
+        With `pending_delete`, the reservation is only marked, and keeps the next task waiting until `leave` is called
+        again after the delete. Calling this for a user that has already left is harmless.
         """
-        key = claimant.key
+        key = user.key
         if (queue := self._queues.get(key)) is None:
             return
-        if (claim := queue.get(identity := id(claimant))) is not None:
+        if (reservation := queue.get(identity := id(user))) is not None:
             if pending_delete:
-                claim.is_pending_delete = True
+                reservation.is_pending_delete = True
                 return
-            if self._by_task.get((key, claim.task)) is claim:
-                del self._by_task[key, claim.task]
+            if self._by_task.get((key, reservation.task)) is reservation:
+                del self._by_task[key, reservation.task]
             del queue[identity]
         if queue:
             next(iter(queue.values())).wake()
@@ -208,20 +216,19 @@ class Claims:
             if not self._queues:
                 self.on_empty()
 
+    def timeout_cause(self, user: KeyUser) -> str:
+        """Return a text that explains why a task timed out in its session's local queue for the key of `user`."""
+        return (
+            "the key left by an earlier attempt to acquire it has not been deleted yet"
+            if self.has_pending_delete(user.key)
+            else HELD_HERE
+        )
+
     def wake_all(self) -> None:
         """Wake all tasks that are queued for any of the session's keys, because the session is lost."""
         for queue in tuple(self._queues.values()):
-            for claim in tuple(queue.values()):
-                claim.wake()
-
-
-def claim_timeout_cause(claims: Claims, claimant: Claimant) -> str:
-    """Return a text that explains why a task timed out in its session's local queue for the key of `claimant`."""
-    return (
-        "the key left by an earlier attempt to acquire it has not been deleted yet"
-        if claims.has_pending_delete(claimant.key)
-        else HELD_HERE
-    )
+            for reservation in tuple(queue.values()):
+                reservation.wake()
 
 
 def reentry_error(name: str, advice: str = "") -> ValueError:
@@ -229,3 +236,144 @@ def reentry_error(name: str, advice: str = "") -> ValueError:
     return ValueError(
         f"this task already holds or is waiting for {name}: exit the `with` block that requested it first{advice}"
     )
+
+
+async def let_generators_close(loop: Loop) -> None:
+    """Yield to the event loop a few times, so that asyncio can close async generators that were dropped.
+
+    Call this before refusing a task because a lock is already held: the holder may be such a generator, which is about
+    to release the lock.
+    """
+    for _ in range(_CLOSING_PASSES):
+        await loop.checkpoint()
+
+
+class SessionKeys:
+    """The keys under one session's lease: lets each task wait for its turn at a key, and deletes the key afterwards."""
+
+    def __init__(self, driver: Driver, nursery: Nursery, reports: LossReports, lease_deadline: LeaseDeadline) -> None:
+        self._driver = driver
+        self._loop = driver.loop
+        self._nursery = nursery
+        self._reports = reports
+        self.lease_deadline = lease_deadline
+        self.reservations = Reservations()
+        self.registrars: dict[Holder, None] = {}
+        """The registrations whose keys have this lease. After its first session, a registration reserves no key."""
+        self._is_reported = False
+
+    async def reserve(self, user: KeyUser, shared: object, deadline: float = math.inf, task: object = None) -> None:
+        """Reserve the key of a lock or barrier (`user`) for one task of this session, until `delete` is called.
+
+        This is local, and sends no request. The reservation belongs to the current task, or to `task` if given, which
+        identifies a thread of a blocking client. If another task has the key, or its delete is still pending (S26),
+        this waits. Raises `LockTimeout` at the deadline, and `ValueError` if this task has already reserved the key, or
+        another task did with a different `shared` object.
+        """
+        self._driver.require_own_run()
+        reservation = Reservation(user, shared, task or weak_task(self._loop.task()))
+        try:
+            has_key = self.reservations.join(reservation)
+        except ValueError:
+            await let_generators_close(self._loop)
+            has_key = self.reservations.join(reservation)
+        if has_key:
+            return
+        try:
+            while not self.reservations.has_turn(reservation):
+                woken = self._loop.event()
+                reservation.wake = woken.set
+                with self._loop.scope(deadline=deadline):
+                    await woken.wait()
+                self.lease_deadline.check()
+                if not woken.is_set():
+                    raise LockTimeout(f"{user.name} was not acquired: {self.reservations.timeout_cause(user)}")
+        except BaseException:
+            self.reservations.leave(user)
+            raise
+
+    async def delete(self, user: KeyUser) -> bool:
+        """Delete the key of a lock or barrier (`user`), and return whether the cluster confirmed that in time.
+
+        If it did not, the delete is retried in the background (S26). If no delete is needed, as in a lost session, the
+        result is True.
+        """
+        return await self.delete_all([user])
+
+    async def delete_all(
+        self, users: Sequence[KeyUser], when_sent: Callable[[], object] | None = None, timeout_s: float = 0.0
+    ) -> bool:
+        """Like `delete`, for several keys in one write. `when_sent` is called right after the request is sent."""
+        users = list(filter(self.reservations.has_key, users))
+        is_removed = not users or self.lease_deadline.is_lost  # the keys of a lost session are deleted with its lease
+        if is_removed:
+            self.report_if_lost()
+        for user in users:
+            # Mark the key as being deleted. A task of this session that now asks for the same key waits for the delete,
+            # instead of getting an error because the key is in use.
+            self.reservations.leave(user, pending_delete=True)
+        try:
+            if not is_removed:
+                await run(self._driver, remove_keys(users), timeout_s or self._driver.cleanup_timeout_s, when_sent)
+                is_removed = True
+        except (CoordError, StepsTimeout):
+            pass
+        finally:
+            for user in users:
+                if is_removed:
+                    self.reservations.leave(user)
+                else:
+                    self._nursery.start_soon(self._retry_delete, user)
+        return is_removed
+
+    def delete_in_background(self, user: KeyUser, delete: Request[None]) -> None:
+        """Release a lock without waiting: send the delete of its key, and let the session's next task use the key.
+
+        The delete is fenced, so it cannot remove a newer key of the same name. A background task is started only if it
+        fails and has to be retried.
+        """
+
+        def on_error(error: Exception) -> None:
+            if not isinstance(error, FenceLost | ClientClosed):
+                self._nursery.start_soon(
+                    self._retry, partial(remove_key, user.key, self.lease_deadline.lease, delete.fence)
+                )
+
+        with suppress(ClientClosed):
+            self._driver.post(delete, on_error)
+        self.reservations.leave(user)
+
+    async def _retry_delete(self, user: KeyUser) -> None:
+        """Keep retrying the delete of a lock or barrier key, after the first attempt failed or timed out.
+
+        No other task of the session can use that key until this has finished.
+        """
+        await self._retry(user.leave)
+        self.reservations.leave(user)
+
+    async def _retry(self, removal: Callable[[], Steps[object]]) -> None:
+        """Run the steps that delete a key again and again, until they succeed or the session is lost.
+
+        S26: a key that was left behind would block the lock for as long as the session lives.
+        """
+        while not self.lease_deadline.is_lost:
+            # `FenceLost` counts as success, because the key is already gone or was replaced by a newer one. Any other
+            # error is retried: if it escaped from this background task, it would take down the client.
+            with suppress(Exception):
+                with suppress(FenceLost):
+                    await run(self._driver, removal())
+                return
+            await self._loop.sleep(RETRY_S)
+
+    def report_if_lost(self) -> None:
+        """Report to the cluster, at most once, that the session was lost and which keys it held.
+
+        The end of the session calls this, and so does the release of a key. After a stall, a holder may release its
+        lock before the session is ended, and its key would then be missing from the report.
+        """
+        if self._is_reported or not self.lease_deadline.is_lost or self.lease_deadline.cause is None:
+            return
+        self._is_reported = True
+        holders = [one for one in (*self.reservations.users(), *self.registrars) if isinstance(one, Holder)]
+        if keys := [key for holder in holders for key in holder.held_keys()]:
+            self._reports.add(self.lease_deadline, keys)

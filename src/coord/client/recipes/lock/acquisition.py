@@ -1,44 +1,7 @@
-"""Takes and releases a lock or a leadership. Both clients run this code on their event loop.
+"""Takes a lock: chooses a session, waits for the turn at its key, and lets the contender wait at the node.
 
-This is the life of one blocking lock, `with client.lock("report") as lock:`. Two threads take part. The *caller's
-thread* runs the `with` statement. The *client's thread*, named "coord client", runs the blocking client's private event
-loop, and does all the network I/O.
-
-1. Caller's thread: `BlockingClient.lock` sends nothing. It describes the key in a template `Contender`, collects that
-   and options such as `wait` in `Terms`, and returns an `AcquirableLock`. That is a `Reusable`: a context manager that
-   can be entered many times.
-2. Caller's thread: `AcquirableLock.__enter__` records who is asking in an `Asker`, and creates an `Entered`, which
-   stands for an `async with` block on the client's thread. `Entered.enter` passes the work to that thread through the
-   `Portal`, and blocks.
-3. Client's thread: `Entered` creates a `PooledAcquisition`, a subclass of `Acquisition`, and enters it.
-   `Acquisition.acquire` first checks whether the `Asker` already holds this lock (`reentry.py`).
-4. Client's thread: the `SessionPool` provides a session, which is a `LeaseHolder`. The first use grants its lease. From
-   then on `KeepAlive` renews the lease in a background task, and a `LeaseDeadline` tracks how long the client can rely
-   on it.
-5. Client's thread: the template is cloned into a `Contender` with the key `report/<lease id>`. All threads that use the
-   session would share that key, so the acquisition queues a `Claim` in the session's `Claims`, and waits until no other
-   thread is using the key.
-6. Client's thread: the acquisition creates an `Ownership`, whose `BlockScope` cancels the wait if the session is lost.
-   `Contender.enter` puts the key, and the node responds once no older contender is left. If `wait` runs out first, the
-   key is deleted again, and an `OwnerQuestion` finds out who holds the lock, for the error message.
-7. Client's thread: the `Ownership` is marked as held. If it is still held a moment later, `KeyWatchers` starts a task
-   that watches its key.
-8. Caller's thread: `Entered.enter` returns the `Ownership`. `AcquirableLock` wraps it in a `BlockingLock`, which the
-   program receives as `lock`, and records this use in a `Block`. The body of the `with` statement runs.
-9. Client's thread, only if the lock is lost: `KeepAlive` finds the lease expired, or the watch finds the key deleted,
-   and `Ownership.end` is called. The caller's thread cannot be cancelled, so `lock.lost` is set, and `lock.check()`
-   raises from then on. `BlockingLock` also checks the `LeaseDeadline` itself, on the caller's thread, in case the
-   client's thread is late.
-10. Caller's thread: `AcquirableLock.__exit__` finds its `Block`, marks the `BlockingLock` as released, and blocks in
-    `Entered.leave`.
-11. Client's thread: `Acquisition.release` marks the `Ownership` as released. The `LeaseHolder` deletes the key, and
-    then drops the `Claim`, which lets the next thread go ahead. If the delete fails, it is retried in the background
-    (S26). The session stays open for the next lock.
-12. Caller's thread: `__exit__` returns. If the lock was lost while the body ran, it raises `LockLost`, unless the body
-    raised an unrelated exception.
-
-The async client needs no second thread. Its `LockContext` calls `Acquisition.acquire` and `Acquisition.release` in the
-caller's task, the program receives the `Ownership` itself (as a `Lock`), and a loss cancels the body.
+Both clients run this code on their event loop. `Acquisition` has the wait. `SessionAcquisition` uses a session of the
+program, and `PooledAcquisition` one from the client's `SessionPool`.
 """
 
 from __future__ import annotations
@@ -47,68 +10,50 @@ import math
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
-from typing import Generic, cast
+from functools import partial
+from typing import TYPE_CHECKING, NamedTuple, cast
 
-from coord.client.clock import boot_time
+from attrs import define
+
+from coord.client.clock import Clock, boot_time
 from coord.client.core.counters import Counters
-from coord.client.core.retry import is_outage
+from coord.client.core.retry import is_outage, unreachable
 from coord.client.driver import Driver
 from coord.client.recipes.lease.deadline import LeaseDeadline, safety_margin_s
-from coord.client.recipes.lease.holder import Holders, LeaseHolder, let_generators_close
-from coord.client.recipes.lease.keys import TAKES_TURNS, claim_timeout_cause
-from coord.client.recipes.lock.contender import Contender
-from coord.client.recipes.lock.held import Asker, Terms
-from coord.client.recipes.lock.reentry import (
-    TakenByCaller,
-    add_holder,
-    block_to_reenter,
-    holdings_of,
-    reenter,
-    remove_holder,
-)
-from coord.client.recipes.lock.timeouts import as_unreachable
-from coord.client.recipes.locks.lock.multiple_names import confirm, enter_if_free
-from coord.client.recipes.locks.lock.ownership import KeyWatchers, Ownership, OwnershipT
-from coord.client.recipes.outages import why_unanswered
-from coord.client.recipes.runner import run
-from coord.client.recipes.waiting import WITHDRAW_S, WaitLimit, all_refuse, is_refused_before, no_endpoint_reached
+from coord.client.recipes.lease.holder import BlockingLeaseHolder, Holders, LeaseHolder
+from coord.client.recipes.lease.keepalive import CLIENT_CLOSED, KeepAlive
+from coord.client.recipes.lease.keys import HELD_HERE, TAKES_TURNS, let_generators_close
+from coord.client.recipes.lock.contender import Asker, Contender, Terms, confirm, enter_if_free
+from coord.client.recipes.lock.held import HeldOnLoop, KeyWatchers
+from coord.client.recipes.lock.reentry import block_to_reenter, holdings_of, reenter
+from coord.client.recipes.lock.sharers import IDLE_CHECK_S, Blocks
+from coord.client.recipes.lock.timeouts import WITHDRAW_S, OwnerQuestion, WaitLimit, as_unreachable
+from coord.client.recipes.outages import PAUSE_S, report_wait, why_unanswered
+from coord.client.recipes.runner import all_refuse, is_refused_before, no_endpoint_reached, run
 from coord.client.steps import Outcome, Steps
-from coord.errors import CoordError, LockTaken, LockTimeout, LockUnreachable
+from coord.errors import (
+    ClientClosed,
+    ConnectionFailed,
+    CoordError,
+    LockLost,
+    LockTaken,
+    LockTimeout,
+    LockUnreachable,
+    ResourceExhausted,
+    SessionLost,
+    TakenByCaller,
+)
 from coord.loops.loop import Event, Nursery, Scope
 from coord.types import LeaseId
 
-Kind = Callable[[LeaseHolder, Sequence[Contender]], OwnershipT]
+if TYPE_CHECKING:
+    from coord.client.sync.portal import Portal
+
+Kind = Callable[[LeaseHolder, Sequence[Contender]], HeldOnLoop]
+"""`HeldOnLoop` or a subclass."""
 
 
-class OwnerQuestion:
-    """A background read that finds out who holds a lock, after a wait for that lock has timed out.
-
-    It runs concurrently with the delete of the waiter's key. Unlike that delete, a read is not delayed by a slow disk.
-    """
-
-    def __init__(self, driver: Driver, nursery: Nursery, contender: Contender, timeout_s: float) -> None:
-        self._driver = driver
-        self._has_ended = driver.loop.event()
-        self._owner: str | None = None
-        nursery.start_soon(self._ask, contender, timeout_s)
-
-    async def _ask(self, contender: Contender, timeout_s: float) -> None:
-        try:
-            with self._driver.loop.within(timeout_s), suppress(CoordError):
-                self._owner = await run(self._driver, contender.describe_owner())
-        finally:
-            self._has_ended.set()
-
-    async def answer(self) -> str | None:
-        """Wait for the read, and return a description of the lock's holder.
-
-        Return an empty string if nobody is ahead of the contender, or None if the read failed or timed out.
-        """
-        await self._has_ended.wait()
-        return self._owner
-
-
-class Acquisition(ABC, Generic[OwnershipT]):
+class Acquisition(ABC):
     """One use of a lock by a task or a thread, from the start of the wait to the release.
 
     To save time, local work overlaps with the round trips. The cancel scope around the program's block is entered while
@@ -120,7 +65,7 @@ class Acquisition(ABC, Generic[OwnershipT]):
         driver: Driver,
         watchers: KeyWatchers,
         holders: Holders,
-        kind: Kind[OwnershipT],
+        kind: Kind,
         terms: Terms,
         asker: Asker,
     ) -> None:
@@ -130,12 +75,13 @@ class Acquisition(ABC, Generic[OwnershipT]):
         self._kind = kind
         self.terms = terms
         self.asker = asker
-        self.held: OwnershipT | None = None
+        self.held: HeldOnLoop | None = None
         self._contender = terms.templates[0]
         """The contender that this acquisition is waiting for, or waited for last. Timeout errors describe it. It is
         only a template until a session is chosen."""
         self._last_error: CoordError | None = None
-        self._claims_as = asker.task
+        self._reserves_as = asker.task
+        self._holder_keys: Sequence[tuple[object, bytes]] = ()
         self._is_released = False
         self._tries_once = terms.wait is not None and not terms.wait > 0
         self._began_at = driver.now()
@@ -154,7 +100,7 @@ class Acquisition(ABC, Generic[OwnershipT]):
         # wait all day, which would distort the figures, so those get a throwaway `Counters`.
         self._counters = driver.core.counters if self._contender.given_name else Counters()
 
-    async def acquire(self) -> OwnershipT:
+    async def acquire(self) -> HeldOnLoop:
         """Wait for the lock, and enter the cancel scope that is cancelled if the lock is lost."""
         if self._holders and (outer := await self._outer_block()) is not None:
             self.held = reenter(outer, self._kind, self.terms)
@@ -174,8 +120,8 @@ class Acquisition(ABC, Generic[OwnershipT]):
             self._counters.lock_wait_s += (now := self._driver.now()) - self._began_at
         self._counters.locks_acquired += 1
         self._began_at = now
-        held._add_end_callback(self._note_end)
-        add_holder(self._holders, self.asker, held)
+        held.add_end_callback(self._note_end)
+        self._add_holder(held)
         return held
 
     async def release(self) -> None:
@@ -183,19 +129,19 @@ class Acquisition(ABC, Generic[OwnershipT]):
         if self.held is not None and not self._is_released:
             self._is_released = True
             try:
-                await self.held._release(self.terms.releases_in_background)
+                await self.held.release(self.terms.releases_in_background)
             finally:
                 self._finish()
 
-    async def __aenter__(self) -> OwnershipT:
+    async def __aenter__(self) -> HeldOnLoop:
         """Acquire the lock for the blocking client.
 
         The program's block runs in another thread, which cannot be cancelled from here, so the cancel scope is exited
         again at once.
         """
-        owned = await self.acquire()
-        owned._scope.leave()
-        return owned
+        held = await self.acquire()
+        held.scope.leave()
+        return held
 
     async def __aexit__(self, *_: object) -> None:
         await self.release()
@@ -206,15 +152,26 @@ class Acquisition(ABC, Generic[OwnershipT]):
         return (self._contender.outage or self._last_error) is not None
 
     @abstractmethod
-    def _acquire(self) -> Awaitable[OwnershipT]:
+    def _acquire(self) -> Awaitable[HeldOnLoop]:
         """Choose the session to use, and acquire the lock under it by calling `_acquire_in`."""
+
+    def _add_holder(self, held: HeldOnLoop) -> None:
+        """Record who holds the lock, so that `reentry.py` notices if the same task or thread asks for it again."""
+        # Leave out queue claims and job runs, which use subclasses of `Contender`. They are not subject to re-entry
+        # checks: for example, a session may hold many claims on one queue.
+        roots = [one.root for one in held.contenders if type(one) is Contender]
+        tasks = self.asker.task, self.asker.beside
+        self._holder_keys = [(task, root) for task in tasks if task is not None for root in roots]
+        for key in self._holder_keys:
+            self._holders.setdefault(key, {})[held] = self.asker
 
     def _finish(self) -> None:
         """Drop the bookkeeping for this acquisition, after a release or a failed wait. This is idempotent."""
-        if self.held is not None:
-            remove_holder(self._holders, self.asker, self.held)
+        for key in self._holder_keys:
+            if self._holders.get(key, {}).pop(self.held, None) and not self._holders[key]:
+                del self._holders[key]
 
-    async def _outer_block(self) -> Ownership | None:
+    async def _outer_block(self) -> HeldOnLoop | None:
         """Return the lock that the caller already holds and may re-enter, or None if it must acquire normally.
 
         Raises `ValueError` if the caller would deadlock by waiting for a lock that it holds itself.
@@ -231,86 +188,88 @@ class Acquisition(ABC, Generic[OwnershipT]):
             # The caller itself took this lock earlier with `acquire()`, but may have handed it to another thread, which
             # will release it. So join the session's local queue under a new identity, to wait like any other thread
             # instead of being refused as the current holder.
-            self._claims_as = self
-            await acquired._confirm(WITHDRAW_S)
+            self._reserves_as = self
+            await acquired.confirm(WITHDRAW_S)
         return block_to_reenter(holdings, self.asker, self.terms)
 
     def _note_end(self) -> None:
-        held = cast("OwnershipT", self.held)
-        held._remove_end_callback(self._note_end)
+        held = cast("HeldOnLoop", self.held)
+        held.remove_end_callback(self._note_end)
         self._counters.lock_held_s += self._driver.now() - self._began_at
-        self._counters.locks_lost += not (held._is_released or held._is_resigned)
+        self._counters.locks_lost += not (held.is_released or held.is_resigned)
         if self.asker.is_acquire and not self._is_released:
             # A lock taken by `acquire()` has no `with` block whose exit would clean up after a loss. Release it here,
             # or other threads of this process could wait for it forever.
             self._finish()
-            held._session.nursery.start_soon(self._release_lost, held._session)
+            held.session.nursery.start_soon(self._release_lost, held.session)
 
     async def _release_lost(self, session: LeaseHolder) -> None:
-        if session.is_lost:
+        if session.lease_deadline.is_lost:
             # S24: the release may lead to the revocation of the lease, which frees the lock for others. Wait out the
             # lease's safety margin first, so that the thread that held the lock has time to stop.
-            await self._driver.loop.sleep(safety_margin_s(session.ttl_s))
+            await self._driver.loop.sleep(safety_margin_s(session.lease_deadline.ttl_s))
         await self.release()
 
     # -- waiting for the lock
 
-    async def _acquire_in(self, session: LeaseHolder, shared: object) -> OwnershipT:
-        session.check()
+    async def _acquire_in(self, session: LeaseHolder, shared: object) -> HeldOnLoop:
+        session.lease_deadline.check()
         contenders = [template.clone(session.lease_deadline) for template in self.terms.templates]
         self._contender = contenders[0]
-        if not await self._claim(session, shared):
+        if not await self._reserve(session, shared):
             raise await self._timeout_behind(session)
-        owned = self._kind(session, contenders)
-        session.dependents[owned] = None
+        held = self._kind(session, contenders)
+        session.dependents[held] = None
         is_owner = error = None
         try:
             if self.terms.wait is None:
-                is_owner = await self._contend(owned, owned._scope.enter)
+                is_owner = await self._contend(held, held.scope.enter)
             else:
-                owned._scope.enter()
+                held.scope.enter()
                 with self._wait_for_cluster(session):
-                    is_owner = await self._contend(owned, None)
+                    is_owner = await self._contend(held, None)
                 if is_owner is None and self._contender.asks_after_wait and not self._tries_once:
                     self._tries_once = True
                     with self._wait_for_cluster(session):
-                        is_owner = await self._contend(owned, None)
+                        is_owner = await self._contend(held, None)
                 if is_owner is None:
                     self._raise_if_refused()
         except BaseException as raised:
-            error = owned._scope.leave_with(raised)
+            error = held.scope.leave_with(raised)
         if error is not None:
-            await owned._release(timeout_s=self._withdraw_s)
+            await held.release(timeout_s=self._withdraw_s)
             raise error
         if not is_owner:
-            raise await self._withdraw(owned, was_behind=is_owner is not None or self._limit.has_just_seen_rival)
-        owned._mark_held()
-        self._key_watchers.add(owned)
-        return owned
+            raise await self._withdraw(held, was_behind=is_owner is not None or self._limit.has_just_seen_rival)
+        held.mark_held()
+        self._key_watchers.add(held)
+        return held
 
-    async def _claim(self, session: LeaseHolder, shared: object) -> bool:
+    async def _reserve(self, session: LeaseHolder, shared: object) -> bool:
         """Wait until no other task of the session uses the contender's key. Return False if the wait times out."""
         deadline = self._deadline
-        if session._claims.is_being_freed(self._contender.key):
+        if session.keys.reservations.is_being_freed(self._contender.key):
             # Only the delete of the previous user's key is still pending, and no task of this session holds the lock.
             # Waiting for that delete is part of a try, so even `wait=0` does it.
             freed_at = self._driver.now() + self._driver.cleanup_timeout_s
             deadline = self._limit.ends_at if self._extends_wait else max(deadline, freed_at)
-        if (first := session._claims.first(self._contender.key)) is not None and first.task != self._claims_as:
+        if (
+            first := session.keys.reservations.first(self._contender.key)
+        ) is not None and first.task != self._reserves_as:
             self._has_waited_here = True
         try:
-            await session.claim(self._contender, shared, deadline, self._claims_as)
+            await session.keys.reserve(self._contender, shared, deadline, self._reserves_as)
         except LockTimeout:
             return False
         return True
 
-    def _contend(self, owned: OwnershipT, enter_scope: Callable[[], object] | None) -> Awaitable[bool]:
-        if len(owned._contenders) == 1:
-            steps = owned._contender.enter(tries_once=self._tries_once)
+    def _contend(self, held: HeldOnLoop, enter_scope: Callable[[], object] | None) -> Awaitable[bool]:
+        if len(held.contenders) == 1:
+            steps = held.contender.enter(tries_once=self._tries_once)
             return self._run(steps, enter_scope)
         if enter_scope is not None:
             enter_scope()
-        return self._contend_for_several(owned)
+        return self._contend_for_several(held)
 
     def _run(self, steps: Steps[Outcome], when_sent: Callable[[], object] | None = None) -> Awaitable[Outcome]:
         when_answered = self._note_answer if self._extends_wait else None
@@ -324,29 +283,29 @@ class Acquisition(ABC, Generic[OwnershipT]):
             self._limit.note_progress(self._driver.now())
         cast("Scope", self._waiting).deadline = self._limit.ends_at
 
-    async def _contend_for_several(self, owned: OwnershipT) -> bool:
+    async def _contend_for_several(self, held: HeldOnLoop) -> bool:
         """Acquire a lock with several names. Return False if a name is not obtained in time.
 
-        The caller has already claimed the first name within the session. If all names are free, one transaction takes
+        The caller has already reserved the first name within the session. If all names are free, one transaction takes
         them. Otherwise they are taken one by one, in order.
         """
-        session = owned._session
-        first, *others = owned._contenders
-        if session._claims.join_if_free(others, self._claims_as):
-            if await self._run(enter_if_free(owned._contenders, self._tries_once)):
+        session = held.session
+        first, *others = held.contenders
+        if session.keys.reservations.join_if_free(others, self._reserves_as):
+            if await self._run(enter_if_free(held.contenders, self._tries_once)):
                 return True
             # Not all names of the lock were free, so they must be taken one by one. First give up the local
             # reservations of the later names. A reservation blocks the session's other tasks, so holding one out of
             # order could cause a deadlock.
             for contender in others:
-                session.unclaim(contender)
-        for contender in owned._contenders:
+                session.keys.reservations.leave(contender)
+        for contender in held.contenders:
             self._contender = contender
-            if contender is not first and not await self._claim(session, TAKES_TURNS):
+            if contender is not first and not await self._reserve(session, TAKES_TURNS):
                 return False
             if not await self._run(contender.enter(tries_once=self._tries_once)):
                 return False
-        await self._run(confirm(owned._contenders, self._tries_once))
+        await self._run(confirm(held.contenders, self._tries_once))
         return True
 
     def _wait_for_cluster(self, session: LeaseHolder) -> Scope:
@@ -391,27 +350,27 @@ class Acquisition(ABC, Generic[OwnershipT]):
         timeout_s = driver.cleanup_timeout_s if self._tries_once and driver.core.active is not None else self._overrun_s
         return OwnerQuestion(driver, nursery, contender, timeout_s)
 
-    async def _withdraw(self, owned: OwnershipT, *, was_behind: bool) -> CoordError:
+    async def _withdraw(self, held: HeldOnLoop, *, was_behind: bool) -> CoordError:
         """Delete the keys of a wait that did not get the lock, and return the error to raise.
 
         `was_behind` is True if the attempt itself reported failure, normally because others were ahead. It is False if
         the wait was cancelled, as at its deadline.
         """
-        session = owned._session
+        session = held.session
         contender = self._contender
         core = self._driver.core
-        has_turn = session._claims.has_key(contender)
+        has_turn = session.keys.reservations.has_key(contender)
         # With many local waiters, a task often reaches the front just before its deadline, and then finds nobody ahead.
         # Remember that it did wait for others, so that the timeout is reported as contention and not as an outage.
-        has_waited = self._has_waited_here or any(one.has_waited for one in owned._contenders)
-        needs_owner = has_turn and not session.is_lost and not contender.asks_after_wait
+        has_waited = self._has_waited_here or any(one.has_waited for one in held.contenders)
+        needs_owner = has_turn and not session.lease_deadline.is_lost and not contender.asks_after_wait
         question = self._ask_for_owner(session.nursery, contender) if needs_owner else None
-        is_removed = await owned._release(timeout_s=self._withdraw_s)
-        if not has_turn and not session.is_lost:
+        is_removed = await held.release(timeout_s=self._withdraw_s)
+        if not has_turn and not session.lease_deadline.is_lost:
             return await self._timeout_behind(session)
         owner = None if question is None else await question.answer()
-        session._require_open_client()
-        session.check()
+        session.require_open_client()
+        session.lease_deadline.check()
         # After a wait for a lock has timed out, the cluster counts as responsive if it confirmed the delete of the
         # waiter's key in time. It also does if the round trip is so long that a confirmation within `WITHDRAW_S` could
         # not be expected.
@@ -424,15 +383,15 @@ class Acquisition(ABC, Generic[OwnershipT]):
 
     async def _timeout_behind(self, session: LeaseHolder) -> CoordError:
         """Return the error for a wait that timed out while it was queued behind another task of the same session."""
-        cause = claim_timeout_cause(session._claims, self._contender)
-        first = session._claims.first(self._contender.key)
-        ahead = self._contender if first is None else cast("Contender", first.claimant)
+        cause = session.keys.reservations.timeout_cause(self._contender)
+        first = session.keys.reservations.first(self._contender.key)
+        ahead = self._contender if first is None else cast("Contender", first.user)
         is_leaving = first is not None and first.is_pending_delete
         if ahead.is_owner and not is_leaving:
             return self._timeout(LockTaken, cause)
 
         def withdraws() -> bool:
-            return is_leaving and not ahead.is_owner and session._claims.first(self._contender.key) is first
+            return is_leaving and not ahead.is_owner and session.keys.reservations.first(self._contender.key) is first
 
         # If no other local task was ever ahead in the wait for this lock, the caller was only waiting for the delete of
         # its own earlier key. Then a slow cluster caused the timeout, and not contention.
@@ -468,14 +427,255 @@ class Acquisition(ABC, Generic[OwnershipT]):
         return kind(f"{text}: {cause}" if cause else text)
 
 
-class SessionAcquisition(Acquisition[OwnershipT]):
+class SessionAcquisition(Acquisition):
     """Acquires a lock or a leadership under a session that the program opened itself, rather than a pooled one."""
 
-    def __init__(
-        self, session: LeaseHolder, watchers: KeyWatchers, kind: Kind[OwnershipT], terms: Terms, asker: Asker
-    ) -> None:
-        super().__init__(session.driver, watchers, session._holders, kind, terms, asker)
+    def __init__(self, session: LeaseHolder, watchers: KeyWatchers, kind: Kind, terms: Terms, asker: Asker) -> None:
+        super().__init__(session.driver, watchers, session.holders, kind, terms, asker)
         self._session = session
 
-    def _acquire(self) -> Awaitable[OwnershipT]:
+    def _acquire(self) -> Awaitable[HeldOnLoop]:
         return self._acquire_in(self._session, TAKES_TURNS if self._contender.is_exclusive else self.terms.origin)
+
+
+class SessionKey(NamedTuple):
+    """Identifies a session in the pool.
+
+    It includes the user, because a reloaded profile can switch to a user who may not use the earlier user's leases.
+    """
+
+    user: str
+    ttl_s: int
+    number: int
+
+
+@define(eq=False)
+class Pooled:
+    """A session of the pool, which may still be waiting for its lease.
+
+    The grant runs in a background task, so that a caller who times out does not cancel it for the other callers.
+    """
+
+    session: LeaseHolder
+    opened: Event
+    """Set when the request for the session's lease has finished, whether it succeeded or failed."""
+    error: Exception | None = None
+
+
+class SessionPool:
+    """The sessions behind `client.lock(...)` and similar methods, which take no session from the program.
+
+    It opens sessions when locks need them, reuses them, and replaces those that are lost.
+    """
+
+    def __init__(self, driver: Driver, nursery: Nursery, keepalive: KeepAlive, clock: Clock) -> None:
+        self.driver = driver
+        self.keepalive = keepalive
+        self.key_watchers = KeyWatchers(driver.loop, nursery)
+        self.blocks: Blocks[PooledAcquisition] = Blocks()
+        self.holders: Holders = {}
+        self.new_session = partial(LeaseHolder, driver, nursery, keepalive, clock)
+        self.nursery = nursery
+        self._sessions: dict[SessionKey, Pooled] = {}
+        self._kept: SessionKey | None = None
+        """Identifies the only pooled session that stays open when idle. It is the most recently requested one with
+        number 0, the number that exclusive locks use. Higher numbers serve concurrent readers and semaphore holders."""
+        self._lost: dict[LeaseHolder, None] = {}
+        """The sessions that are lost, and whose leases have not been revoked yet."""
+
+    def session(self, ttl_s: int, number: int) -> Pooled:
+        """Return the pooled session with this TTL and number, and start opening a new one if it is missing or lost."""
+        if self.keepalive.is_closed:
+            raise ClientClosed("the client is closed")
+        key = SessionKey(self.driver.core.credentials.user, ttl_s, number)
+        if not number:
+            self._kept = key
+        pooled = self._sessions.get(key)
+        if pooled is None or (pooled.opened.is_set() and pooled.session.lease_deadline.is_lost):
+            pooled = self._sessions[key] = Pooled(self.new_session(ttl_s), self.driver.loop.event())
+            self.nursery.start_soon(self._keep, key, pooled)
+        return pooled
+
+    def open_numbers(self, ttl_s: int) -> set[int]:
+        """Return the numbers of the current user's pooled sessions with this TTL that have a live lease."""
+        wanted = self.driver.core.credentials.user, ttl_s
+        return {
+            key.number
+            for key, pooled in self._sessions.items()
+            if key[:2] == wanted and not pooled.session.lease_deadline.is_lost
+        }
+
+    async def _keep(self, key: SessionKey, pooled: Pooled) -> None:
+        session = pooled.session
+        session.waits_at_limit = False
+        try:
+            await session.__aenter__()
+            pooled.opened.set()
+            while not session.lease_deadline.is_lost:
+                with self.driver.loop.within(IDLE_CHECK_S):
+                    await session.wait_lost()
+                if key != self._kept and not session.keys.reservations:
+                    await session.close()
+        except Exception as error:
+            pooled.error = error
+        finally:
+            pooled.opened.set()
+            if self._sessions.get(key) is pooled and session.lease_deadline.is_lost:
+                del self._sessions[key]
+        if pooled.error is None and not session.was_closed:
+            self._lost[session] = None
+            # Revoking a lost lease is best effort. An error that escaped from this task would take down the client.
+            with suppress(Exception):
+                await session.revoke_when_unused()
+            del self._lost[session]
+
+    async def close(self) -> None:
+        """Close all of the client's sessions, including the program's own, even if the caller is cancelled."""
+        self.keepalive.is_closed = True
+        sessions = [*cast("list[LeaseHolder]", self.keepalive.sessions()), *self._lost]
+        for session in sessions:
+            session.give_up(CLIENT_CLOSED)
+        if sessions or self._sessions:
+            with self.driver.loop.within(self.driver.cleanup_timeout_s, shield=True):
+                async with self.driver.loop.nursery() as nursery:
+                    for session in sessions:
+                        nursery.start_soon(session.revoke, session.lease)
+                    # Also wait for grants in flight. Such a session sees that the client is closed, and revokes its own
+                    # lease.
+                    for pooled in self._sessions.values():
+                        nursery.start_soon(pooled.opened.wait)
+
+
+class PooledAcquisition(Acquisition):
+    """Acquires a lock under a session of the client's pool.
+
+    If the session is lost during the wait, the wait continues under a new session. A lock that is already held never
+    moves to another session: it is lost.
+    """
+
+    def __init__(self, pool: SessionPool, ttl_s: int, terms: Terms, asker: Asker) -> None:
+        super().__init__(pool.driver, pool.key_watchers, pool.holders, HeldOnLoop, terms, asker)
+        self._pool = pool
+        self._ttl_s = ttl_s
+
+    async def _acquire(self) -> HeldOnLoop:
+        driver = self._driver
+        template = self.terms.templates[0]
+        while True:
+            number = 0 if template.is_exclusive else await self._session_number()
+            try:
+                if (session := await self._session(number)) is not None:
+                    return await self._acquire_in(session, TAKES_TURNS)
+            except CoordError as error:
+                self._raise_unless_tried_again(error)
+                if isinstance(error, ResourceExhausted) and not template.is_exclusive:
+                    await self._await_open_session()
+                elif is_outage(error):
+                    await driver.loop.sleep_until(min(driver.now() + PAUSE_S, self._deadline))
+            else:
+                cause = self._last_error or "the cluster has not granted a session yet"
+                if driver.core.active is None:
+                    cause = unreachable(self.terms.wait or 0, driver.core.rotation)
+                raise self._timeout(LockUnreachable, cause)
+
+    async def _session(self, number: int) -> LeaseHolder | None:
+        """Return the pooled session `number` once it has its lease, or None if the caller's `wait` runs out first.
+
+        If the lease grant failed, raise its error.
+        """
+        pooled = self._pool.session(self._ttl_s, number)
+        while not pooled.opened.is_set():
+            began_at = self._driver.now()
+            before_s = self._driver.handshake_s
+            with self._wait_for_cluster(pooled.session):
+                await pooled.opened.wait()
+            if not self._extends_wait:
+                break
+            if pooled.opened.is_set():
+                if pooled.error is None:
+                    self._limit.note_progress(self._driver.now())
+            elif (handshake_s := self._driver.handshake_s - before_s) > 0:
+                # The client has connected meanwhile, and so has its first measure of a round trip.
+                self._limit.note_progress(began_at + handshake_s)
+            else:
+                break
+        if not pooled.opened.is_set():
+            self._raise_if_refused()
+            return None
+        if isinstance(pooled.error, ConnectionFailed) and pooled.error.may_pass:
+            # The lease grant of the pooled session could not connect. An earlier caller may have started that grant,
+            # and its error message would state how long that caller waited. Raise a new error with this caller's
+            # waiting time.
+            raise no_endpoint_reached(self._driver, self._began_at)
+        if pooled.error is not None:
+            raise pooled.error
+        return pooled.session
+
+    def _raise_unless_tried_again(self, error: CoordError) -> None:
+        template = self.terms.templates[0]
+        is_late = self._driver.now() >= self._deadline
+        if not isinstance(error, SessionLost | LockLost):
+            # Retry an outage only if the client has reached the cluster before. Otherwise its address is probably
+            # wrong, and the program should see the error.
+            if not (is_outage(error) and self._driver.core.cluster_id):
+                raise error
+            report_wait(template.name, error, self._last_error)
+        elif self._last_error is None:
+            # The pooled session may have been lost long before this lock was requested. So if `SessionLost` or
+            # `LockLost` is the first error of this wait, retry with a new session even if the time to wait is up, as
+            # with `wait=0`.
+            is_late = False
+        self._last_error = error
+        if is_late:
+            raise self._timeout(LockUnreachable, error) from error
+
+    async def _session_number(self) -> int:
+        woken = self._driver.loop.event()
+        with self._driver.loop.scope(deadline=self._deadline):
+            while (number := self._pool.blocks.session_number(self, woken.set)) is None:
+                self._has_waited_here = True
+                await woken.wait()
+            return number
+        if waiters := [one for one in self._pool.blocks.with_sessions(self) if one.held is None]:
+            is_stuck = any(one.is_in_outage for one in waiters)
+            raise await self._timeout_behind_waiter(self._pool.nursery, HELD_HERE, is_stuck=is_stuck)
+        raise self._timeout(LockTaken, HELD_HERE)
+
+    async def _await_open_session(self) -> None:
+        loop = self._driver.loop
+        woken = loop.event()
+        pause_s = self._pool.blocks.pause_after_refusal_s(self, self._pool.open_numbers(self._ttl_s), woken.set)
+        with loop.scope(deadline=min(loop.now() + pause_s, self._deadline)):
+            await woken.wait()
+
+    def _finish(self) -> None:
+        super()._finish()
+        if not self._contender.is_exclusive:
+            self._pool.blocks.remove(self)
+
+
+def pool_of(portal: Portal) -> SessionPool:
+    """Return the session pool of a blocking client, creating it on first use.
+
+    Only the client's thread may call this.
+    """
+    if portal.sessions is None:
+        keepalive = KeepAlive(portal.driver, portal.nursery, portal.clock, shares_loop=False)
+        portal.sessions = SessionPool(portal.driver, portal.nursery, keepalive, portal.clock)
+    pool: SessionPool = portal.sessions
+    return pool
+
+
+def begin_pooled(ttl_s: int, terms: Terms, asker: Asker, portal: Portal) -> Acquisition:
+    """Create the `Acquisition` that takes a blocking client's lock under a session from the client's pool."""
+    return PooledAcquisition(pool_of(portal), ttl_s, terms, asker)
+
+
+def begin_in_session(session: BlockingLeaseHolder, terms: Terms, asker: Asker, portal: Portal) -> Acquisition:
+    """Create the `Acquisition` that takes a blocking client's lock under a session of the program."""
+    if session.inner is not None and session.inner.driver is portal.driver:
+        return SessionAcquisition(session.inner, pool_of(portal).key_watchers, HeldOnLoop, terms, asker)
+    # The caller is a destructor that runs on a temporary event loop, because the client's thread cannot serve it. The
+    # session is not usable from there, so take the lock under a pooled session, which excludes others just as well.
+    session.lease_deadline.check()
+    return begin_pooled(session.lease_deadline.ttl_s, terms, asker, portal)

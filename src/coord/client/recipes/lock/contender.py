@@ -16,16 +16,19 @@ The node also makes a contender wait for older contenders of another kind with t
 
 from __future__ import annotations
 
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from itertools import takewhile
-from typing import TYPE_CHECKING, ClassVar, Final
+from typing import TYPE_CHECKING, ClassVar, Final, NamedTuple, cast
 
 from attrs import define, evolve, field
 
 from coord.client import op, requests
 from coord.client.arguments import wrong_type
+from coord.client.clock import boot_time
 from coord.client.core.calls import LockWait
-from coord.client.fence import KeyFence
+from coord.client.core.retry import is_outage
+from coord.client.fence import FENCES_MAX, KeyFence
 from coord.client.lazy import LazyModule
 from coord.client.recipes.lease.deadline import LeaseDeadline, call_until_lost, call_with_lease
 from coord.client.recipes.lease.keys import remove_key
@@ -34,6 +37,7 @@ from coord.client.responses import RangeResponse
 from coord.client.steps import AwaitChange, Reply, Steps, call
 from coord.client.txn import Key, Operation, create_revision, integer, key_bytes, value_bytes
 from coord.errors import (
+    AnswerGone,
     ApiError,
     ClientError,
     CoordError,
@@ -43,10 +47,13 @@ from coord.errors import (
     LockTaken,
     LockTimeout,
     NotFound,
+    OutcomeUnknown,
     OwnershipLost,
 )
+from coord.limits import MAX_TXN_OPS_DEFAULT
 from coord.protocol.locks import (
     READ,
+    SIDES,
     WRITE,
     LockKind,
     LockState,
@@ -54,17 +61,20 @@ from coord.protocol.locks import (
     interval_of,
     is_contender,
     name_of,
+    needs_note,
     prefix_of,
     rivals_of,
 )
 from coord.text.printable import printable
-from coord.types import KeyValue, Revision, SortOrder, SortTarget
+from coord.types import KeyValue, LeaseId, Revision, SortOrder, SortTarget
 
 if TYPE_CHECKING:
     from coord.client.admin import locks as admin_locks
 else:
     admin_locks = LazyModule("coord.client.admin.locks")
 
+NO_LEASE: Final = LeaseDeadline(boot_time, LeaseId(0))
+"""A placeholder lease for template contenders, which are created before a session is chosen."""
 _PLAIN: Final = int(LockKind.PLAIN)
 _GROWTH: Final = 8
 """If unrelated keys under a lock's prefix use up the limit of a read, the read is repeated with a limit that is this
@@ -108,7 +118,7 @@ class Contender:
     taken: ClassVar[type[LockTimeout]] = LockTaken
     """The exception class for a wait that timed out although the cluster was responding."""
     asks_after_wait: ClassVar[bool] = False
-    """True if a wait whose time is up is followed by `enter(tries_once=True)` on the same contender (`waiting.py`)."""
+    """True if a wait whose time is up is followed by `enter(tries_once=True)` on the same contender (`runner.py`)."""
     advice: ClassVar[str] = "use a separate session for each task, as client.read_lock and client.semaphore do"
 
     def __attrs_post_init__(self) -> None:
@@ -139,6 +149,11 @@ class Contender:
         return evolve(self, name=title, prefix=prefix, given_name=name)
 
     @property
+    def held_name(self) -> str:
+        """What messages call the thing that this contender holds."""
+        return self.name
+
+    @property
     def fences_by_default(self) -> bool:
         """True if the writes in the holder's block carry its fence without `fence=`."""
         return True
@@ -157,6 +172,14 @@ class Contender:
     def owner_key(self) -> bytes:
         """The key whose create revision is the fencing token. For a lock, this is the contender's own key."""
         return self.key
+
+    @property
+    def root(self) -> bytes:
+        """The key prefix without any trailing `read/` or `write/`. Contenders that can block each other share it."""
+        root = self.prefix
+        while root.endswith(SIDES):
+            root = prefix_of(root[:-1])
+        return root
 
     @property
     def rivals(self) -> tuple[bytes, ...]:
@@ -345,6 +368,41 @@ class Contender:
         return call_until_lost(self, request)
 
 
+@define(eq=False)
+class Terms:
+    """The arguments of a call such as `client.lock(...)`: which names to lock, how long to wait, and other options."""
+
+    templates: Sequence[Contender]
+    """One template contender for each name, in the order of acquisition. Each use of the lock clones them with the
+    lease of its session."""
+    wait: float | None
+    releases_in_background: bool = False
+    is_reentrant: bool = False
+    origin: object = field(factory=object)
+    """A token that identifies the lock object that the program created. For read locks, semaphores and elections, tasks
+    of one session take turns if they enter the same object, and are refused if they use different ones."""
+
+    def __attrs_post_init__(self) -> None:
+        if self.wait is not None and not isinstance(self.wait, int | float):
+            raise TypeError(f"wait must be a number of seconds, or None to wait forever, not {self.wait!r:.40}")
+
+
+class Asker(NamedTuple):
+    """Identifies the task or thread that asks for a lock, in order to detect re-entry and self-deadlock."""
+
+    task: object
+    """The owner of the lock: a weak reference to an async task, or the identity of a thread."""
+    beside: object = None
+    """The other half of the caller's identity, used only by the blocking client. If `task` is an async task, this is
+    the thread that it runs on. If `task` is a thread, this is the async task that is running on it, if any."""
+    is_acquire: bool = False
+    """True if the lock is taken by `acquire()` and not by `with`, so that another thread may release it."""
+
+    def runs_where(self, other: Asker) -> bool:
+        """Return True if both askers have the same task and the same thread, whichever of the two owns the lock."""
+        return {self.task, self.beside} == {other.task, other.beside}
+
+
 def _prefix_of(name: Key) -> bytes:
     try:
         return key_bytes(name) + b"/"
@@ -406,3 +464,83 @@ def write_lock_of(lease_deadline: LeaseDeadline, name: Key, value: bytes = b"") 
         given_name=name,
         is_exclusive=True,
     )
+
+
+# -- several names at once, as in `client.lock("a", "b")`
+
+
+def locks_of(lease_deadline: LeaseDeadline, names: Sequence[Key], value: bytes) -> list[Contender]:
+    """Return a contender for each name, in the order in which they are taken."""
+    contenders: list[Contender] = []
+    for name in names:
+        if contenders and not isinstance(cast("object", name), str | bytes):
+            raise wrong_type("each of names", "str or bytes", name)
+        contenders.append(lock_of(lease_deadline, name, value))
+    return in_order(contenders)
+
+
+def in_order(contenders: Iterable[Contender]) -> list[Contender]:
+    """Return the contenders sorted by name, without duplicates.
+
+    Every client takes locks in this byte order, so they cannot deadlock. Raises `ValueError` if there are too many.
+    """
+    by_name = {contender.prefix[:-1]: contender for contender in contenders}
+    if len(by_name) > FENCES_MAX:
+        raise ValueError(
+            f"at most {FENCES_MAX} names can be locked at once, but {len(by_name)} were given: use one name for a "
+            "whole group of them"
+        )
+    return [by_name[name] for name in sorted(by_name)]
+
+
+def enter_if_free(contenders: Sequence[Contender], tries_once: bool) -> Steps[bool]:
+    """Try to take all the locks in one transaction, which succeeds only if all of them are free.
+
+    If this returns False, it has left no key behind, and the caller takes the locks one by one.
+    """
+    first = contenders[0]
+    are_free = []
+    for one in contenders:
+        if needs_note(one.key, one.kind, one.permits):
+            return False
+        intervals = [interval_of(one.prefix + side) for side in (b"", READ, WRITE)]
+        if len(intervals) * len(contenders) > MAX_TXN_OPS_DEFAULT:
+            # Three compares per lock name would exceed the limit on a transaction's operations, so check that
+            # `name/read/` and `name/write/` are empty with a single range. An unrelated key between them, such as
+            # `name/state`, then makes the lock look taken. That is harmless: the caller falls back to taking the locks
+            # one by one.
+            intervals[1:] = [(intervals[1][0], intervals[2][1])]
+        are_free += [create_revision(start, range_end=end) == 0 for start, end in intervals]
+    puts = [op.put(one.key, one.value, lease=first.lease_deadline.lease) for one in contenders]
+    request = requests.txn(are_free, puts, [])
+    try:
+        reply = yield from call_with_lease(first.lease_deadline, request, waits_out_outage=not tries_once)
+    except CoordError as error:
+        if tries_once and is_outage(error):
+            raise
+        if isinstance(error, OutcomeUnknown | AnswerGone):
+            # The transaction may have been applied, so delete its keys. Otherwise the caller could hold a later name
+            # while it waits for an earlier one, which can deadlock.
+            yield from call_until_lost(first, requests.delete_keys([one.key for one in contenders]))
+        return False
+    if not reply.answer.succeeded:
+        return False
+    for one in contenders:
+        one.create_revision = reply.answer.header.revision
+    if not reply.was_sent_once:
+        # S20: a retried write may get a replay of its first response, so check that the keys still exist.
+        yield from confirm(contenders, tries_once)
+    return True
+
+
+def confirm(contenders: Sequence[Contender], tries_once: bool) -> Steps[None]:
+    """Raise `LockLost` unless the keys of all contenders still exist, with the same create revisions.
+
+    When locks are taken one by one, nothing watches the earlier keys during the wait for the later ones.
+    """
+    request = requests.txn([create_revision(one.key) == one.create_revision for one in contenders], [], [])
+    if not (yield from contenders[0].send(request, tries_once)).answer.succeeded:
+        raise LockLost(
+            "could not acquire all the locks: the key of one that was already held was deleted while waiting for "
+            "another"
+        )

@@ -11,71 +11,31 @@ from typing import NamedTuple
 
 from coord.client.recipes.lease.holder import Holders, LeaseHolder
 from coord.client.recipes.lease.keys import reentry_error
-from coord.client.recipes.lock.contender import Contender
-from coord.client.recipes.lock.held import Asker, Terms
-from coord.client.recipes.locks.lock.ownership import Ownership, OwnershipT
-from coord.errors import LockTaken
-from coord.protocol.locks import SIDES, name_of, prefix_of
-
-
-class TakenByCaller(LockTaken, ValueError):
-    """A wait timed out on a lock that the calling thread itself took with `acquire()`.
-
-    This is also a `ValueError`, because the wait could never have succeeded.
-    """
+from coord.client.recipes.lock.contender import Asker, Contender, Terms
+from coord.client.recipes.lock.held import HeldOnLoop
+from coord.protocol.locks import name_of
 
 
 class Holding(NamedTuple):
     """A held lock, together with the task or thread that acquired it."""
 
     asker: Asker
-    held: Ownership
+    held: HeldOnLoop
 
     @property
     def is_held(self) -> bool:
         """False once the lock is lost or released."""
-        return not self.held._is_over
+        return not self.held.is_over
 
 
 def _name_of(contender: Contender) -> bytes:
     return name_of(contender.prefix, contender.kind)
 
 
-def _root_of(contender: Contender) -> bytes:
-    """Return the contender's key prefix without any trailing `read/` or `write/` parts.
-
-    All contenders that can block each other have the same root, so it serves as the key in the table of holders.
-    """
-    root = contender.prefix
-    while root.endswith(SIDES):
-        root = prefix_of(root[:-1])
-    return root
-
-
 def _waits_for(asked: Contender, held: Contender) -> bool:
     # Different names can conflict too: a plain lock named `x/write` puts its keys under the same prefix as the write
     # lock `x`.
     return _name_of(asked) == _name_of(held) or held.prefix in asked.rivals
-
-
-def _keys_of(asker: Asker, held: Ownership) -> list[tuple[object, bytes]]:
-    # Leave out queue claims and job runs, which use subclasses of `Contender`. They are not subject to re-entry checks:
-    # for example, a session may hold many claims on one queue.
-    roots = [_root_of(one) for one in held._contenders if type(one) is Contender]
-    return [(task, root) for task in (asker.task, asker.beside) if task is not None for root in roots]
-
-
-def add_holder(holders: Holders, asker: Asker, held: Ownership) -> None:
-    """Record in `holders` that the task or thread `asker` now holds the lock `held`."""
-    for key in _keys_of(asker, held):
-        holders.setdefault(key, {})[held] = asker
-
-
-def remove_holder(holders: Holders, asker: Asker, held: Ownership) -> None:
-    """Remove the record that `asker` holds the lock `held`. This is idempotent."""
-    for key in _keys_of(asker, held):
-        if holders.get(key, {}).pop(held, None) and not holders[key]:
-            del holders[key]
 
 
 def holdings_of(holders: Holders, asker: Asker, terms: Terms) -> list[Holding]:
@@ -86,12 +46,12 @@ def holdings_of(holders: Holders, asker: Asker, terms: Terms) -> list[Holding]:
     return [
         Holding(other, held)
         for template in terms.templates
-        for held, other in holders.get((asker.task, _root_of(template)), {}).items()
-        if any(_waits_for(template, one) for one in held._contenders)
+        for held, other in holders.get((asker.task, template.root), {}).items()
+        if any(_waits_for(template, one) for one in held.contenders)
     ]
 
 
-def block_to_reenter(holdings: Sequence[Holding], asker: Asker, terms: Terms) -> Ownership | None:
+def block_to_reenter(holdings: Sequence[Holding], asker: Asker, terms: Terms) -> HeldOnLoop | None:
     """Return the held lock that the asker re-enters, or None if the asker should wait for the lock normally.
 
     Raises `ValueError` if re-entry is not allowed, and waiting would deadlock.
@@ -102,7 +62,7 @@ def block_to_reenter(holdings: Sequence[Holding], asker: Asker, terms: Terms) ->
         is_own_block = not (other.is_acquire or asker.is_acquire) and asker.runs_where(other)
         # If Ctrl-C interrupts a release, the lock stays in the table of holders until its key is deleted. It must not
         # be re-entered in that time.
-        is_own_block &= not held._is_released
+        is_own_block &= not held.is_released
         if terms.is_reentrant and is_own_block and all(_covers(held, one) for one in terms.templates):
             return held
     for other, held in (one for one in holdings if one.is_held):
@@ -121,23 +81,23 @@ def block_to_reenter(holdings: Sequence[Holding], asker: Asker, terms: Terms) ->
     return None
 
 
-def _covers(held: Ownership, template: Contender) -> bool:
+def _covers(held: HeldOnLoop, template: Contender) -> bool:
     return any(
         (one.prefix, one.kind, one.permits) == (template.prefix, template.kind, template.permits)
         or (one.is_exclusive and _name_of(one) == _name_of(template))
-        for one in held._contenders
+        for one in held.contenders
     )
 
 
 def reenter(
-    outer: Ownership, kind: Callable[[LeaseHolder, Sequence[Contender]], OwnershipT], terms: Terms
-) -> OwnershipT:
+    outer: HeldOnLoop, kind: Callable[[LeaseHolder, Sequence[Contender]], HeldOnLoop], terms: Terms
+) -> HeldOnLoop:
     """Return the lock object for a nested, reentrant block, which shares the keys of the lock `outer`.
 
     Raises `LockLost` if `outer` is already lost.
     """
     outer.check()
     names = set(map(_name_of, terms.templates))
-    inner = kind(outer._session, [one for one in outer._contenders if _name_of(one) in names])
-    inner._mark_reentered(outer)
+    inner = kind(outer.session, [one for one in outer.contenders if _name_of(one) in names])
+    inner.mark_reentered(outer)
     return inner

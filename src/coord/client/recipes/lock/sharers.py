@@ -10,16 +10,13 @@ from __future__ import annotations
 from collections import OrderedDict
 from collections.abc import Callable
 from itertools import count
-from typing import Any, Final
+from typing import Final, Generic, Protocol, TypeVar
 
 from attrs import define, field
 
-from coord.client.clock import boot_time
-from coord.client.recipes.lease.deadline import LeaseDeadline
-from coord.client.recipes.lock.acquisition import Acquisition
+from coord.client.recipes.lock.contender import Terms
 from coord.client.recipes.outages import PAUSE_S
 from coord.protocol.locks import LockKind
-from coord.types import LeaseId
 
 SESSIONS_MAX: Final = 1_000
 """At most this many tasks of one client can hold the same read lock or semaphore at once, each with its own session. It
@@ -27,35 +24,38 @@ equals the number of leases that fit into one renewal request."""
 IDLE_CHECK_S: Final = 10.0
 """Every this many seconds, the pool closes extra sessions that are idle. Until then, the next reader can reuse such a
 session without a new lease grant."""
-NO_LEASE: Final = LeaseDeadline(boot_time, LeaseId(0))
-"""A placeholder lease for template contenders, which are created before a session is chosen."""
 
-AnyAcquisition = Acquisition[Any]
+
+class _Asking(Protocol):
+    terms: Terms
+
+
+_Acquisition = TypeVar("_Acquisition", bound=_Asking)
 
 
 @define(eq=False)
-class _Sharers:
-    numbers: dict[AnyAcquisition, int] = field(factory=dict)
-    waiting: OrderedDict[AnyAcquisition, Callable[[], object]] = field(factory=OrderedDict)
-    refused: OrderedDict[AnyAcquisition, Callable[[], object]] = field(factory=OrderedDict)
+class _Sharers(Generic[_Acquisition]):
+    numbers: dict[_Acquisition, int] = field(factory=dict)
+    waiting: OrderedDict[_Acquisition, Callable[[], object]] = field(factory=OrderedDict)
+    refused: OrderedDict[_Acquisition, Callable[[], object]] = field(factory=OrderedDict)
     """The acquisitions of this read lock or semaphore that were assigned a pooled session, but cannot use it because
     the cluster rejected its lease grant. Each maps to the callback that wakes its task."""
 
 
 @define(eq=False)
-class Blocks:
+class Blocks(Generic[_Acquisition]):
     """Tracks the acquisitions of each read lock and semaphore, and which pooled session each of them uses."""
 
-    _sharers: dict[bytes, _Sharers] = field(factory=dict)
+    _sharers: dict[bytes, _Sharers[_Acquisition]] = field(factory=dict)
 
     def __bool__(self) -> bool:
         return bool(self._sharers)
 
-    def with_sessions(self, block: AnyAcquisition) -> list[AnyAcquisition]:
+    def with_sessions(self, block: _Acquisition) -> list[_Acquisition]:
         """Return the acquisitions of the same read lock or semaphore as `block` that were assigned a pooled session."""
         return list(self._sharers[block.terms.templates[0].prefix].numbers)
 
-    def session_number(self, block: AnyAcquisition, wake: Callable[[], object]) -> int | None:
+    def session_number(self, block: _Acquisition, wake: Callable[[], object]) -> int | None:
         """Assign a session number to an acquisition of a read lock or a semaphore, and return it.
 
         If no number is free, return None, and call `wake` when the caller should ask again. A semaphore gets no more
@@ -74,7 +74,7 @@ class Blocks:
                 sharers.waiting[block] = wake
         return sharers.numbers.get(block)
 
-    def pause_after_refusal_s(self, block: AnyAcquisition, opened: set[int], wake: Callable[[], object]) -> float:
+    def pause_after_refusal_s(self, block: _Acquisition, opened: set[int], wake: Callable[[], object]) -> float:
         """Handle a rejected lease grant for the lock acquisition `block`, and return the longest pause before a retry.
 
         `opened` has the numbers of the pooled sessions that already have a lease. If one of them is not in use for this
@@ -90,7 +90,7 @@ class Blocks:
         # do not flood the cluster with grant requests.
         return min(PAUSE_S * len(sharers.refused), IDLE_CHECK_S)
 
-    def remove(self, block: AnyAcquisition) -> None:
+    def remove(self, block: _Acquisition) -> None:
         """Forget a finished acquisition of a read lock or semaphore, and pass its pooled session to a waiting one."""
         prefix = block.terms.templates[0].prefix
         if (sharers := self._sharers.get(prefix)) is None:

@@ -1,53 +1,113 @@
-"""The exceptions that a lock raises in an outage. Each is both a `LockUnreachable` and the underlying error.
+"""When a wait for a lock ends, and what its error says.
 
-A handler for the underlying class, such as `ConnectionFailed`, therefore also covers locks. The classes are
-written out and not generated at run time, so that another process can unpickle them.
+A wait for a lock, a leadership or a job must end on time in an outage, which leaves no room for a last try such as a
+queue makes (`runner.py`). But a limit that cut off the first try would make a free lock look like an outage. So
+`WaitLimit` lets that try finish for as long as the cluster keeps answering.
 """
 
 from __future__ import annotations
 
+from contextlib import suppress
+from operator import attrgetter
 from typing import Final
 
+from attrs import Factory, define, field
+
 from coord import errors
+from coord.client.core.client_core import ClientCore
+from coord.client.driver import Driver
+from coord.client.recipes.lock.contender import Contender
+from coord.client.recipes.runner import run
 from coord.errors import CoordError, LockUnreachable
+from coord.loops.loop import Nursery
+
+WITHDRAW_S: Final = 0.3
+"""S26: after a wait for a lock has timed out or failed, the cluster gets this many seconds to delete the waiter's key,
+and to report who holds the lock."""
+_LATE_S: Final = 0.2
+"""A request of the first try may take this much longer than expected, for example because a write waits for a disk.
+The withdrawal gets that much less of `WITHDRAW_S`, so an outage is reported no later."""
+_ROUND_TRIPS: Final = 2
+"""A request is expected to take up to this many measured round trips. The measure is the shorter of two samples, and
+a write takes longer than a read."""
 
 
-class LockConnectionFailed(LockUnreachable, errors.ConnectionFailed):
-    """The lock could not be acquired, because no endpoint could be reached."""
+@define(eq=False)
+class WaitLimit:
+    """Decides when a wait for a lock ends: at the caller's `deadline`, or once its first try has had time to finish.
+
+    That try is over when a node grants the lock or reports a rival. It may need a connection, a session and a dozen
+    requests first, so each answer earns the time for the next request.
+    """
+
+    core: ClientCore
+    deadline: float
+    _due_at: float
+    """When the next answer of the first try is expected. The caller passes the time at which the wait begins."""
+    ends_at: float = field(init=False, default=Factory(attrgetter("deadline"), takes_self=True))
+    """When to cancel the wait."""
+    has_just_seen_rival: bool = field(default=False, init=False)
+    """True if a node has reported a rival after `deadline`, so that there is no need to confirm that it responds."""
+    _is_trying: bool = field(default=True, init=False)
+
+    def note_progress(self, now: float) -> None:
+        """Allow time for the next request of the first try, because the try has begun or has got an answer."""
+        if self._is_trying:
+            # A client's first write also has to register the client.
+            requests = 1 if self.core.sequencer.sequence.client_id else 2
+            # A stall is no round trip, so an overdue answer earns no more time than one that was just in time.
+            self._due_at = min(now, self._due_at + _LATE_S) + requests * _ROUND_TRIPS * self.core.round_trip_s
+            self.ends_at = max(self.deadline, self._due_at + _LATE_S)
+
+    def note_rival(self, now: float) -> None:
+        """End the first try, because a node has reported that others are ahead. Only waiting is left."""
+        if self._is_trying:
+            self._is_trying = False
+            self.has_just_seen_rival = now >= self.deadline
+            self.ends_at = min(self.ends_at, max(self.deadline, now))
+
+    def withdraw_s(self, now: float) -> float:
+        """Return the part of `WITHDRAW_S` that a late answer of the first try has not used up."""
+        late_s = min(now, self.ends_at) - max(self.deadline, self._due_at)
+        return WITHDRAW_S - max(late_s, 0.0)
 
 
-class LockUnavailable(LockUnreachable, errors.Unavailable):
-    """The lock could not be acquired, because the cluster cannot serve requests at the moment."""
+class OwnerQuestion:
+    """A background read that finds out who holds a lock, after a wait for that lock has timed out.
 
+    It runs concurrently with the delete of the waiter's key. Unlike that delete, a read is not delayed by a slow disk.
+    """
 
-class LockOutcomeUnknown(LockUnreachable, errors.OutcomeUnknown):
-    """The lock could not be acquired, because a write got no response and may or may not have been applied."""
+    def __init__(self, driver: Driver, nursery: Nursery, contender: Contender, timeout_s: float) -> None:
+        self._driver = driver
+        self._has_ended = driver.loop.event()
+        self._owner: str | None = None
+        nursery.start_soon(self._ask, contender, timeout_s)
 
+    async def _ask(self, contender: Contender, timeout_s: float) -> None:
+        try:
+            with self._driver.loop.within(timeout_s), suppress(CoordError):
+                self._owner = await run(self._driver, contender.describe_owner())
+        finally:
+            self._has_ended.set()
 
-class LockBehind(LockUnreachable, errors.Behind):
-    """The lock could not be acquired, because the node lags behind a revision that the client has already seen."""
+    async def answer(self) -> str | None:
+        """Wait for the read, and return a description of the lock's holder.
 
-
-class LockDeadlineExceeded(LockUnreachable, errors.DeadlineExceeded):
-    """The lock could not be acquired, because a request timed out."""
-
-
-class LockResourceExhausted(LockUnreachable, errors.ResourceExhausted):
-    """The lock could not be acquired, because the cluster is out of space or overloaded."""
-
-
-class LockQuotaExceeded(LockUnreachable, errors.QuotaExceeded):
-    """The lock could not be acquired, because the storage quota of its key prefix is used up."""
+        Return an empty string if nobody is ahead of the contender, or None if the read failed or timed out.
+        """
+        await self._has_ended.wait()
+        return self._owner
 
 
 _BY_OUTAGE: Final[dict[type, type[LockUnreachable]]] = {
-    errors.ConnectionFailed: LockConnectionFailed,
-    errors.Unavailable: LockUnavailable,
-    errors.OutcomeUnknown: LockOutcomeUnknown,
-    errors.Behind: LockBehind,
-    errors.DeadlineExceeded: LockDeadlineExceeded,
-    errors.ResourceExhausted: LockResourceExhausted,
-    errors.QuotaExceeded: LockQuotaExceeded,
+    errors.ConnectionFailed: errors.LockConnectionFailed,
+    errors.Unavailable: errors.LockUnavailable,
+    errors.OutcomeUnknown: errors.LockOutcomeUnknown,
+    errors.Behind: errors.LockBehind,
+    errors.DeadlineExceeded: errors.LockDeadlineExceeded,
+    errors.ResourceExhausted: errors.LockResourceExhausted,
+    errors.QuotaExceeded: errors.LockQuotaExceeded,
 }
 
 

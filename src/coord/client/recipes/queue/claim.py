@@ -20,7 +20,6 @@ from coord.client import op, requests
 from coord.client.core.retry import is_at_limit, is_outage
 from coord.client.recipes.lease.deadline import LeaseDeadline, call_with_lease
 from coord.client.recipes.lease.keys import remove_key
-from coord.client.recipes.lock.held import Held
 from coord.client.recipes.outages import PAUSE_S, WAIT_LOG, report_wait
 from coord.client.recipes.queue.head import Head, Stored, read_head
 from coord.client.recipes.queue.memory import Ask, QueueState, Suspect
@@ -211,7 +210,7 @@ class Consumer(Work):
             self._error = OVERRUN
 
     @property
-    def item_name(self) -> str:
+    def held_name(self) -> str:
         """The held item's name for messages. It uses the item's original id, which stays the same across attempts."""
         return (
             self.name if self._item is None else self.name.replace("an item", f"item {self._item.record.first_id}", 1)
@@ -716,33 +715,6 @@ def checked_retries(attempts: int, retry_delays: Iterable[float]) -> tuple[float
             f"retry_delays must be a list of delays in seconds, such as [0, 5, 20], not {retry_delays!r:.40}"
         )
     return delays_s
-
-
-class HeldItem(Held):
-    """The base class of a claimed queue item, for the async and the blocking client."""
-
-    @property
-    def name(self) -> str:
-        """The item's id and the name of its queue, as messages show them."""
-        return self._consumer.item_name
-
-    @property
-    def value(self) -> bytes:
-        """The item's payload, as it was passed to `put`."""
-        return self._contender.value
-
-    @property
-    def attempt(self) -> int:
-        """The number of this attempt, from 1. A claim that was handed back does not count."""
-        return self._consumer.attempt
-
-    @property
-    def _consumer(self) -> Consumer:
-        return cast("Consumer", self._contender)
-
-    def retry_after(self, delay: float) -> None:
-        """If this attempt fails, let the item wait for `delay` seconds, whatever `retry_delays` says."""
-        self._consumer.retry_delay_s = checked_delay(delay)
 
 
 def consumer_of(

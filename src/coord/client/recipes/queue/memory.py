@@ -1,4 +1,4 @@
-"""The state that all queues of one client share, such as the leader's time and the source of item ids. No I/O."""
+"""What all queues of one client remember, such as the leader's time and the last item id. No I/O."""
 
 from __future__ import annotations
 

@@ -4,22 +4,29 @@ from __future__ import annotations
 
 import math
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Final, cast
 
 from attrs import define, evolve, field
 
 from coord.client import op, requests, txn
 from coord.client.core.retry import is_outage
-from coord.client.default_fence import Fencing
+from coord.client.default_fence import AnyDriver, Fencing, Given
 from coord.client.recipes.outages import PAUSE_S, read_with_retry
 from coord.client.recipes.queue.head import read_head
 from coord.client.recipes.queue.memory import Ask, QueueState
 from coord.client.recipes.queue.offer import CANDIDATES_MAX, first_of, position_in
 from coord.client.responses import TxnResponse
 from coord.client.steps import Pause, Steps, ask_once, call
-from coord.client.txn import Compare, Operation, mod_revision
-from coord.client.work_keys.queue_keys import ERROR_BYTES_MAX, Record, delete_with_record, is_unused, put_with_record
+from coord.client.txn import Compare, Operation, copy_parts, mod_revision, value_bytes
+from coord.client.work_keys.queue_keys import (
+    ERROR_BYTES_MAX,
+    Record,
+    checked_delay,
+    delete_with_record,
+    is_unused,
+    put_with_record,
+)
 from coord.errors import (
     AnswerGone,
     ConnectionFailed,
@@ -37,6 +44,23 @@ _BACKOFF_S_MAX: Final = 0.1
 
 
 def put(
+    driver: AnyDriver,
+    state: QueueState,
+    prefix: bytes,
+    value: bytes,
+    delay: float,
+    when: Sequence[Compare],
+    then: Sequence[Operation],
+    fence: Given,
+) -> Steps[bool]:
+    """Check the arguments of `Queue.put`, and return its steps. Call this in the context of the program's call."""
+    when, then = copy_parts(when, then)
+    # Producers get no allowance beyond a quota. It is there for the workers that empty the queue.
+    fencing = Fencing(driver, fence, as_compare=True)
+    return _put(state, prefix, value_bytes(value), checked_delay(delay), when, then, fencing)
+
+
+def _put(
     state: QueueState,
     prefix: bytes,
     value: bytes,
@@ -97,7 +121,8 @@ def _padding(key: bytes, value: bytes) -> list[Operation]:
 class Getter:
     """One call of `get`, which alternates between `find` and `take` until it has an item.
 
-    They are separate steps, because only `find` is safe to cancel.
+    They are separate steps, because only `find` is safe to cancel. Each client alternates them itself: a thread must
+    be back in its own code before a `take`, or the client would take an item while a signal handler is raising there.
     """
 
     state: QueueState

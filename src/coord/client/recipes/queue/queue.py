@@ -1,45 +1,32 @@
-"""A queue, for the async client."""
+"""The public classes of a queue, for both clients."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from contextlib import AbstractAsyncContextManager
+from contextlib import AbstractAsyncContextManager, AbstractContextManager, suppress
 from random import Random
-from typing import Literal
+from typing import TYPE_CHECKING, Literal
 
 from coord.client.arguments import checked
-from coord.client.default_fence import Fencing
+from coord.client.clock import ends_at
 from coord.client.driver import Driver
 from coord.client.fence import Fence
+from coord.client.recipes.bridge import run_steps, wait_then_ask
 from coord.client.recipes.queue import inspect
-from coord.client.recipes.queue import put_and_get as steps
-from coord.client.recipes.queue.claim import ATTEMPTS, RETRY_DELAYS_S, HeldItem, consumer_of
+from coord.client.recipes.queue.claim import ATTEMPTS, RETRY_DELAYS_S, consumer_of
 from coord.client.recipes.queue.inspect import SetAsideItem
+from coord.client.recipes.queue.item import BlockingItem, Item
 from coord.client.recipes.queue.memory import state_of
+from coord.client.recipes.queue.put_and_get import Getter, put
 from coord.client.recipes.runner import run
-from coord.client.recipes.session import Session
-from coord.client.recipes.workers.work.aio import HeldWork, WorkContext
-from coord.client.txn import Compare, Key, Operation, copy_parts, key_bytes, value_bytes
+from coord.client.recipes.session import BlockingSession, Session
+from coord.client.sync import threads
+from coord.client.txn import Compare, Key, Operation, key_bytes
 from coord.client.work_keys.queue_counts import QueueCounts
-from coord.client.work_keys.queue_keys import checked_delay
+from coord.system import forks
 
-
-class Item(HeldItem, HeldWork):
-    """An item that this worker holds; made by `Queue.claim`.
-
-    It fences the writes in its block, like a lock. Pass it to other writes as `fence=item`.
-    """
-
-    async def hand_back(self, *, delay: float = 0) -> None:
-        """Give the item back without using an attempt. It is free again after `delay` seconds.
-
-        The block is cancelled, and ends without an error. Called from another task, this returns when the block has
-        ended. Called inside the block, it does not return. Raises `LockLost` if the claim is lost already.
-        """
-        self._session.driver.require_own_run()
-        self.check()
-        self._consumer.hand_back_delay_s = checked_delay(delay)
-        await self._resign("it was handed back")
+if TYPE_CHECKING:
+    from coord.client.sync.driver import BlockingDriver
 
 
 class Queue:
@@ -76,11 +63,8 @@ class Queue:
 
         If this raises `OutcomeUnknown`, either both were written or neither.
         """
-        when, then = copy_parts(when, then)
-        # Producers get no allowance beyond a quota. It is there for the workers that empty the queue.
-        fencing = Fencing(self._driver, fence, as_compare=True)
-        put = steps.put(self._state, self._prefix, value_bytes(value), checked_delay(delay), when, then, fencing)
-        return await run(self._driver, put)
+        steps = put(self._driver, self._state, self._prefix, value, delay, when, then, fence)
+        return await run(self._driver, steps)
 
     @checked
     def claim(
@@ -102,8 +86,8 @@ class Queue:
         `TimeoutError`, if there is no item, or `LockUnreachable` in an outage. If the claim is lost, the block raises
         `LockLost`, as that of a lock does. A session may hold many claims.
         """
-        consumer = consumer_of(session.lease_deadline, self._state, self._prefix, attempts, retry_delays)
-        return session._context(WorkContext, Item, consumer, wait)
+        consumer = consumer_of(session._holder.lease_deadline, self._state, self._prefix, attempts, retry_delays)
+        return session._work_context(Item, consumer, wait)
 
     async def counts(self) -> QueueCounts:
         """Return how many items are waiting, delayed, running and set aside, and the age of the oldest waiting one."""
@@ -133,7 +117,7 @@ class Queue:
         up to the client's timeout. If it cannot find out, it raises `OutcomeUnknown`: the item may be lost.
         """
         self._driver.require_own_run()
-        getter = steps.Getter(self._state, self._prefix)
+        getter = Getter(self._state, self._prefix)
         async with self._get_lock:
             while True:
                 items = await run(self._driver, getter.find())
@@ -144,3 +128,142 @@ class Queue:
                     value = await run(self._driver, getter.take(items))
                 if value is not None:
                     return value
+
+
+class _GetLock:
+    """The lock with which the threads that share a queue object take turns in `get`."""
+
+    def __init__(self) -> None:
+        self.reset_after_fork()
+        forks.register(self)
+
+    def reset_after_fork(self) -> None:
+        """Replace the lock, because the thread that held it may not exist in the child (S21)."""
+        self.current = threads.rlock()
+
+
+class BlockingQueue:
+    """A queue whose items are taken once each, in the order of the puts; made by `BlockingClient.queue`.
+
+        jobs = client.queue("jobs")
+        jobs.put(b"resize 7.png")
+        job = jobs.get()
+
+    Any number of programs may put and take. Threads that share this object take turns.
+
+    An item that `get` has taken is gone from the cluster, and is lost if the consumer crashes. `claim` loses none.
+    """
+
+    def __init__(self, driver: BlockingDriver, name: Key) -> None:
+        self._driver = driver
+        self._prefix = key_bytes(name) + b"/"
+        self._state = state_of(driver, driver.clock, driver.rotation.random, driver.credentials.user)
+        self._get_lock = _GetLock()
+
+    def put(
+        self,
+        value: bytes,
+        *,
+        delay: float = 0,
+        when: Sequence[Compare] = (),
+        then: Sequence[Operation] = (),
+        fence: Fence | str | Sequence[Fence | str] | Literal[False] | None = None,
+    ) -> bool:
+        """Add an item at the end of the queue, or with `delay`, one that becomes available after that many seconds.
+
+        `when`, `then` and `fence` are as for the client's `txn`. If `when` holds, the item and `then` are written at
+        one revision, and the result is True. Otherwise neither is written, and the result is False.
+
+        If this raises `OutcomeUnknown`, either both were written or neither.
+        """
+        steps = put(self._driver, self._state, self._prefix, value, delay, when, then, fence)
+        return run_steps(self._driver, steps)
+
+    @checked
+    def claim(
+        self,
+        session: BlockingSession,
+        *,
+        attempts: int = ATTEMPTS,
+        wait: float | None = None,
+        retry_delays: Iterable[float] = RETRY_DELAYS_S,
+    ) -> AbstractContextManager[BlockingItem]:
+        """Hold the first item while the block runs: `with queue.claim(session) as item: ...`.
+
+        The item is gone when the block ends without an error. An error or a lost session uses one of its `attempts`.
+        After the last one it moves to the queue `name/set-aside`. Ctrl-C hands it back, and uses none.
+
+        `retry_delays` says for each attempt how many seconds the item waits after an error. The last one repeats.
+
+        Entering waits for an item. After `wait` seconds it asks the cluster once more, and raises `LockTimeout`, a
+        `TimeoutError`, if there is no item, or `LockUnreachable` in an outage. If the claim is lost, the block raises
+        `LockLost`, as that of a lock does. A session may hold many claims.
+        """
+        consumer = consumer_of(session._holder.lease_deadline, self._state, self._prefix, attempts, retry_delays)
+        return session._work_context(BlockingItem, consumer, wait)
+
+    def counts(self) -> QueueCounts:
+        """Return how many items are waiting, delayed, running and set aside, and the age of the oldest waiting one."""
+        return run_steps(self._driver, inspect.counts(self._state, self._prefix))
+
+    @checked
+    def list_set_aside(self, *, limit: int = 100, after: Key = "") -> list[SetAsideItem]:
+        """Return items that were set aside after their last attempt, with their last errors.
+
+        To get the next page, pass the id of the last item as `after`.
+        """
+        return run_steps(self._driver, inspect.list_set_aside(self._prefix, limit, after))
+
+    @checked
+    def put_back(self, ids: Iterable[Key] | None = None) -> int:
+        """Move set-aside items to the end of the queue, with their attempts reset, and return how many were moved.
+
+        `ids=None` means all of them. An id that is not set aside is skipped, so it is safe to call this again after an
+        error.
+        """
+        if ids is not None and not isinstance(ids, str | bytes):
+            # Consume the iterable here. It may be a generator, and the client's thread must not run the program's code.
+            ids = list(ids)
+        return run_steps(self._driver, inspect.put_back(self._state, self._prefix, ids))
+
+    def get(self, timeout: float | None = None) -> bytes:
+        """Wait for the first item, remove it, and return it. It waits through any outage.
+
+        After `timeout` seconds it asks the cluster once more, so `timeout=0` gets an item that is there. It then raises
+        `TimeoutError` if there is none, or the error of an outage. Nothing is taken then. None waits forever.
+
+        Raises `OutcomeUnknown` if it cannot find out whether it took an item: the item may be lost. Ctrl-C during the
+        call can lose an item too.
+        """
+        until = ends_at(timeout)
+        forks.count()
+        # The lock is reentrant, because a signal handler may call `get` on a thread that is already waiting in `get`.
+        lock = self._get_lock.current
+        has_lock = None
+        lock_timeout_s = -1 if timeout is None else max(timeout, 0.0)
+        try:
+            has_lock = lock.acquire(timeout=lock_timeout_s)
+            # A thread whose time is up before its turn asks the cluster all the same.
+            value = self._take_first(until)
+        finally:
+            if has_lock:
+                lock.release()
+            elif has_lock is None:
+                # Ctrl-C may have arrived after the lock was acquired but before `has_lock` was set, so try to release
+                # it.
+                with suppress(RuntimeError):
+                    lock.release()
+        if value is None:
+            raise TimeoutError(f"no item became available in the queue within {timeout:g} s")
+        return value
+
+    def _take_first(self, until: float) -> bytes | None:
+        """Take an item and return it, or return None if the queue has none at `until`."""
+        getter = Getter(self._state, self._prefix)
+        while items := wait_then_ask(self._driver, getter.find, until):
+            # The deadline does not limit the delete. Without its response, the item could be removed from the queue and
+            # never returned.
+            value = run_steps(self._driver, getter.take(items, lambda: self._driver.now() >= until))
+            if value is not None:
+                return value
+        return None

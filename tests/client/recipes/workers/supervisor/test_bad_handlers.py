@@ -183,7 +183,7 @@ def test_work_that_costs_the_session_each_time_repeats_ever_later(kind, expected
 
         async def work(held):
             began.append(trio.current_time())
-            held._contender.lease_deadline.lose("the work has blocked the event loop")
+            held._held.contender.lease_deadline.lose("the work has blocked the event loop")
             lose_sessions(node)
             try:
                 await idle(held)
@@ -217,7 +217,7 @@ def test_work_that_kills_each_process_repeats_ever_later(kind, expected, set_dat
         async def work(supervisor, held):
             began.append(trio.current_time())
             await trio.sleep(100)
-            held._contender.lease_deadline.lose("its process has died")
+            held._held.contender.lease_deadline.lose("its process has died")
             lose_sessions(node)
             supervisor.stop(0)
             await idle(held)
@@ -246,7 +246,7 @@ def test_an_item_that_is_handed_back_after_crashes_is_free_at_once_and_waits_aft
             try:
                 if len(began) == 3:
                     await item.hand_back()
-                item._contender.lease_deadline.lose("the work has blocked the event loop")
+                item._held.contender.lease_deadline.lose("the work has blocked the event loop")
                 lose_sessions(node)
                 await idle(item)
             finally:

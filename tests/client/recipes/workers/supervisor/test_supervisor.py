@@ -399,7 +399,7 @@ def test_a_cancellation_that_comes_with_the_answer_does_not_use_up_an_id(monkeyp
     async def scenario(node, network, opened):
         async with opened[0].session() as session:
             with trio.CancelScope() as scope, monkeypatch.context() as patch:
-                patch.setattr(session._key_watchers, "add", lambda _: scope.cancel())
+                patch.setattr(session._pool.key_watchers, "add", lambda _: scope.cancel())
                 await session.once("j", idle, id="v1", at_most_once=True)
             assert await session.once("j", lambda _: opened[0].get("k"), id="v1", at_most_once=True)
 

@@ -12,7 +12,7 @@ from coord.client.recipes.lease.holder import LeaseHolder
 from coord.client.recipes.outages import PAUSE_S
 from coord.client.recipes.runner import run
 from coord.client.recipes.views.registration.checks import CheckSchedule, Health, watch_health
-from coord.client.recipes.views.registration.steps import InstanceClaim, Registrar, RegistrationState, instance_claim
+from coord.client.recipes.views.registration.steps import InstanceKey, Registrar, RegistrationState, reservable_key
 from coord.errors import ClientClosed, CoordError, NotFound
 
 
@@ -55,9 +55,9 @@ class Registration(RegistrationState, AbstractAsyncContextManager["Registration"
         session = self._session
         registrar = self._registrar
         session.lease_deadline.check()
-        claim = instance_claim(registrar.service, session.lease_deadline.lease)
-        await session.claim(claim, claim, task=self._thread)
-        self._reset(claim)
+        own_key = reservable_key(registrar.service, session.lease_deadline.lease)
+        await session.keys.reserve(own_key, own_key, task=self._thread)
+        self._reset(own_key)
         try:
             self._move_to(session)
             if self._schedule is None:
@@ -72,22 +72,22 @@ class Registration(RegistrationState, AbstractAsyncContextManager["Registration"
             session.nursery.start_soon(self._run)
         except BaseException:
             self._move_to(None)
-            await session.leave(claim)
+            await session.keys.delete(own_key)
             raise
         self._is_entered = True
         return self
 
     def _move_to(self, session: LeaseHolder | None) -> None:
         if self._current is not None:
-            self._current._report_if_lost()
-            del self._current._registrars[self._registrar]
+            self._current.keys.report_if_lost()
+            del self._current.keys.registrars[self._registrar]
         self._current = session
         if session is not None:
-            session._registrars[self._registrar] = None
+            session.keys.registrars[self._registrar] = None
         self._registrar.move_to(0 if session is None else session.lease)
 
-    def _reset(self, claim: InstanceClaim) -> None:
-        self._claim = claim
+    def _reset(self, own_key: InstanceKey) -> None:
+        self._instance_key = own_key
         self._last_error = ""
         self._scope = self._loop.scope()
         self._ended = self._loop.event()
@@ -105,7 +105,7 @@ class Registration(RegistrationState, AbstractAsyncContextManager["Registration"
             # This shielded wait is short: at most, the background task has to revoke the lease of a replacement
             # session.
             await self._ended.wait()
-        await self._session.leave(self._claim)
+        await self._session.keys.delete(self._instance_key)
 
     def stop(self) -> None:
         """Cancel the background task that keeps the instance registered, without waiting for it to end."""
@@ -144,7 +144,7 @@ class Registration(RegistrationState, AbstractAsyncContextManager["Registration"
         await self._loop.checkpoint()
         while not condition():
             if self._ended.is_set():
-                raise ClientClosed(f"the {self._claim.name} has ended")
+                raise ClientClosed(f"the {self._instance_key.name} has ended")
             await self._changed.wait()
 
     async def _run(self) -> None:

@@ -20,7 +20,7 @@ from coord.types import LeaseId
 
 
 @frozen
-class InstanceClaim:
+class InstanceKey:
     """Reserves an instance's key within the session that it was first registered with.
 
     This keeps two tasks from registering the same service under one session.
@@ -38,10 +38,10 @@ class InstanceClaim:
         yield from remove_key(self.key, self.lease)
 
 
-def instance_claim(service: Key, lease: int) -> InstanceClaim:
-    """Return the `InstanceClaim` that reserves the key of an instance of `service` under `lease`."""
+def reservable_key(service: Key, lease: int) -> InstanceKey:
+    """Return the `InstanceKey` that reserves the key of an instance of `service` under `lease`."""
     shown = key_bytes(service).decode(errors="backslashreplace")
-    return InstanceClaim(instance_key(service, lease), lease, f"registration of {shown}")
+    return InstanceKey(instance_key(service, lease), lease, f"registration of {shown}")
 
 
 @define(eq=False)
@@ -130,7 +130,7 @@ class RegistrationState(ABC):
 
     def __init__(self, registrar: Registrar, lease: int) -> None:
         self._registrar = registrar
-        self._claim = instance_claim(registrar.service, lease)
+        self._instance_key = reservable_key(registrar.service, lease)
         self._is_entered = False
 
     def __bool__(self) -> bool:
@@ -142,7 +142,7 @@ class RegistrationState(ABC):
 
     def __repr__(self) -> str:
         state = "registered" if self.is_registered else f"not registered: {self.why_not}"
-        return f"<{self._claim.name} at {self._registrar.address}, {state}>"
+        return f"<{self._instance_key.name} at {self._registrar.address}, {state}>"
 
     @property
     def instance(self) -> Instance:

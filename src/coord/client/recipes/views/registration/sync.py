@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from concurrent.futures import Future
 from contextlib import AbstractContextManager
 from functools import partial, wraps
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from attrs import evolve
 
@@ -15,14 +15,16 @@ from coord.client.arguments import checked
 from coord.client.clock import ends_at
 from coord.client.driver import Driver
 from coord.client.recipes.bridge import Bridged, Entered, result_of, start_thread
-from coord.client.recipes.locks.lease.sync import BlockingLeaseHolder
+from coord.client.recipes.lease.holder import BlockingLeaseHolder
 from coord.client.recipes.views.registration.aio import Registration
 from coord.client.recipes.views.registration.checks import HUNG, HUNG_RUNS_MAX, CheckSchedule, Health
 from coord.client.recipes.views.registration.steps import Registrar, RegistrationState
 from coord.client.sync import threads
-from coord.client.sync.portal import Portal
 from coord.errors import ClientClosed
 from coord.system import forks
+
+if TYPE_CHECKING:
+    from coord.client.sync.portal import Portal
 
 
 class BlockingRegistration(RegistrationState, Bridged[Registration], AbstractContextManager["BlockingRegistration"]):
@@ -55,13 +57,13 @@ class BlockingRegistration(RegistrationState, Bridged[Registration], AbstractCon
 
     def _bridge(self) -> Entered[Registration]:
         make = partial(self._new_registration, threads.current_task())
-        return Entered(self._session.driver, make, lambda inner: requests.delete_key(inner._claim.key, None))
+        return Entered(self._session.driver, make, lambda inner: requests.delete_key(inner._instance_key.key, None))
 
     def _new_registration(self, task: object, portal: Portal) -> Registration:
         schedule = self._schedule
         if schedule is not None and callable(check := schedule.check):
             schedule = evolve(schedule, check=wraps(check)(lambda: self._check_in_thread(check)))
-        return Registration(self._session._holder_on(portal), self._registrar, self._health, schedule, task)
+        return Registration(self._session.holder_on(portal), self._registrar, self._health, schedule, task)
 
     async def _check_in_thread(self, check: Callable[[], object]) -> object:
         """Run a check function in a new thread, and return its result.
@@ -124,14 +126,14 @@ class BlockingRegistration(RegistrationState, Bridged[Registration], AbstractCon
         inner = self._inner
         if inner is None or not self._is_open:
             reason = f": {self.why_not}" if self._is_inherited else ""
-            raise ClientClosed(f"the {self._claim.name} has ended{reason}")
+            raise ClientClosed(f"the {self._instance_key.name} has ended{reason}")
 
         async def work_in_time(driver: Driver) -> None:
             with driver.loop.scope(deadline=until):
                 await work(inner)
                 return
             if not is_done():
-                raise TimeoutError(f"{self._claim.name} took longer than {timeout:g} s: {self.why_not}")
+                raise TimeoutError(f"{self._instance_key.name} took longer than {timeout:g} s: {self.why_not}")
 
         threads.require_threads()
         self._session.driver.run(work_in_time)

@@ -12,7 +12,7 @@ from typing import Protocol, cast
 from attrs import define, field
 
 from coord.client.header import Header
-from coord.client.recipes.lock.held import Held
+from coord.client.recipes.lock.lock import Owned
 
 
 @define(eq=False)
@@ -54,7 +54,7 @@ class _Caller(Protocol):
     completion: Completion
 
 
-class HeldRun(Held):
+class OwnedRun(Owned):
     """A job run that records whether its work has seen that the lock is lost.
 
     Work that has seen the loss may return early, so its return cannot be taken for a success.
@@ -63,11 +63,11 @@ class HeldRun(Held):
     @property
     def id(self) -> str:
         """The id that the caller gave for this run, or for a periodic job the start of the period, as text."""
-        return self._contender.value.decode()
+        return self._held.contender.value.decode()
 
     @property
     def _completion(self) -> Completion:
-        return cast("_Caller", self._contender).completion
+        return cast("_Caller", self._held.contender).completion
 
     @property
     def is_lost(self) -> bool:
@@ -85,6 +85,3 @@ class HeldRun(Held):
         # succeed. So the work can no longer be proven complete if the run's lock is lost.
         self._completion.is_doubtful = True
         return super().export()
-
-    def _note_return(self) -> None:
-        self._completion.note_return(is_lost=self._is_over)

@@ -5,10 +5,10 @@ from __future__ import annotations
 import threading
 
 from coord.client.recipes.lock.lock import BlockingLock
-from coord.client.recipes.workers.once.completion import HeldRun
+from coord.client.recipes.workers.once.completion import OwnedRun
 
 
-class BlockingRun(HeldRun, BlockingLock):
+class BlockingRun(OwnedRun, BlockingLock):
     """A run of a job; `BlockingSession.once` gives it to the work.
 
     It fences the writes of the work, unless the job is at-most-once. Pass it to other writes as `fence=run`.

@@ -9,12 +9,12 @@ from functools import partial
 from inspect import isawaitable
 
 from coord.client.arguments import checked
-from coord.client.recipes.lock.held import Held
+from coord.client.recipes.lock.lock import Owned
+from coord.client.recipes.partitions import Partition
 from coord.client.recipes.queue.claim import ATTEMPTS, RETRY_DELAYS_S
-from coord.client.recipes.queue.queue import Item
+from coord.client.recipes.queue.item import Item
 from coord.client.recipes.session import Session
 from coord.client.recipes.workers.once.aio import Run
-from coord.client.recipes.workers.partitions.aio import Partition
 from coord.client.recipes.workers.supervisor import routines
 from coord.client.recipes.workers.supervisor.handlers import Handler, NotRun, logging_failure, require_one_argument
 from coord.client.recipes.workers.supervisor.program import as_main_program
@@ -95,7 +95,7 @@ class Supervisor:
         An error that retrying cannot fix, such as `PermissionDenied`, also stops the supervisor, and is then raised. A
         cancellation hands all work over to other processes at once.
         """
-        self._session.driver.require_own_run()
+        self._session._holder.driver.require_own_run()
         await self._slots.run(self._session)
 
     @checked
@@ -114,7 +114,7 @@ class Supervisor:
         A second Ctrl-C ends the grace period. Warnings and errors go to standard error, unless the program has set up
         `logging`.
         """
-        loop = self._session.driver.loop
+        loop = self._session._holder.driver.loop
         # A signal handler can interrupt the event loop at any point, so it only writes to a socket, which wakes a task
         # that calls `stop`.
         reader, writer = socket.socketpair()
@@ -141,9 +141,9 @@ class Supervisor:
         require_one_argument(work)
         require_async(work)
 
-        async def logged(held: Held) -> None:
-            with logging_failure(held, partial(_ends_task, self._session.driver.loop)):
-                result: object = work(held)
+        async def logged(owned: Owned) -> None:
+            with logging_failure(owned._held, partial(_ends_task, self._session._holder.driver.loop)):
+                result: object = work(owned)
                 if isawaitable(result):
                     await result
                     return

@@ -57,7 +57,7 @@ def logging_failure(held: Held, passes: Callable[[BaseException], bool] = lambda
                 f"the work function raised {error!r}: to exit the program, call the supervisor's stop() instead"
             ) from error
     except Exception as error:
-        if not (held._is_over and isinstance(error, CoordError)):
+        if not (held.is_over and isinstance(error, CoordError)):
             LOG.exception("the work on %s has failed", held.name)
         raise
 

@@ -18,9 +18,10 @@ from attrs import define
 from coord.client.core.retry import is_at_limit, is_outage
 from coord.client.log import LOG
 from coord.client.recipes.lease.deadline import LeaseDeadline
-from coord.client.recipes.partitions import worker_of
-from coord.client.recipes.queue.claim import checked_retries
-from coord.client.recipes.queue.queue import Item, Queue
+from coord.client.recipes.partitions import Partition, worker_of
+from coord.client.recipes.queue.claim import Consumer, checked_retries
+from coord.client.recipes.queue.item import Item
+from coord.client.recipes.queue.queue import Queue
 from coord.client.recipes.runner import run
 from coord.client.recipes.session import Session
 from coord.client.recipes.workers.once.late_success import record_late
@@ -28,7 +29,6 @@ from coord.client.recipes.workers.once.periods import schedule_of
 from coord.client.recipes.workers.once.retries import Retries
 from coord.client.recipes.workers.once.steps import Caller, job_of
 from coord.client.recipes.workers.once.zones import host_zone, zone_of
-from coord.client.recipes.workers.partitions.aio import Partition
 from coord.client.recipes.workers.supervisor.handlers import Handler, NotRun
 from coord.client.recipes.workers.supervisor.slots import Routine, Slot
 from coord.client.recipes.workers.supervisor.timer import Durations
@@ -99,7 +99,7 @@ def consumers(
                         await item.hand_back(delay=delay_s)
                     await _work_on_item(slot, work, durations, item)
             finally:
-                if isinstance(held := slot.held, Item) and held.attempt >= attempts and held._consumer.has_failed:
+                if (held := slot.held) is not None and _has_failed_last_attempt(cast("Consumer", held.contender)):
                     LOG.error(
                         "%s failed on its last attempt, so it is set aside and will not be retried unless it is put "
                         "back",
@@ -112,6 +112,10 @@ def consumers(
     return [consume] * concurrency
 
 
+def _has_failed_last_attempt(consumer: Consumer) -> bool:
+    return consumer.attempt >= consumer.attempts and consumer.has_failed
+
+
 async def _work_on_item(slot: Slot, work: Handler, durations: Durations, item: Item) -> None:
     try:
         await _perform_through_limits(slot, work, durations, item)
@@ -119,7 +123,7 @@ async def _work_on_item(slot: Slot, work: Handler, durations: Durations, item: I
         await item.hand_back()
     except Exception as error:
         failed_at = slot.driver.loop.now()
-        if not item._is_over and await slot.is_failure_of_stop(error):
+        if not item._held.is_over and await slot.is_failure_of_stop(error):
             LOG.warning(
                 "the work on %s failed during a shutdown, so the item is returned to the queue and this does not count "
                 "as an attempt",
@@ -129,7 +133,7 @@ async def _work_on_item(slot: Slot, work: Handler, durations: Durations, item: I
         item.retry_after(max(item._consumer.retry_delay_s - (slot.driver.loop.now() - failed_at), 0))
         raise
     except BaseException:
-        if durations.limit_s is None and slot.held is item and not item._is_over and slot.has_overrun:
+        if durations.limit_s is None and slot.held is item._held and not item._held.is_over and slot.has_overrun:
             item._consumer.note_overrun()
         raise
 
@@ -148,7 +152,7 @@ async def _perform_through_limits(slot: Slot, work: Handler, durations: Duration
             return
         except Exception as error:
             is_full = _is_caused_by(error, lambda one: isinstance(one, QuotaExceeded))
-            if item._is_over or not (is_full or _is_caused_by(error, is_at_limit)):
+            if item._held.is_over or not (is_full or _is_caused_by(error, is_at_limit)):
                 raise
         slot.has_failed = False
         LOG.warning(
@@ -193,7 +197,7 @@ async def _own(slot: Slot, work: Handler, backoff: _Backoff, partition: Partitio
 
     Letting the error propagate would make the worker leave the group, and stop the work on all its other partitions.
     """
-    lease = partition._contender.lease_deadline
+    lease = partition._held.contender.lease_deadline
     while not partition.is_lost:
         await backoff.wait(slot)
         began_at = lease.clock()
@@ -270,12 +274,12 @@ async def _record_late(slot: Slot, period_left_s: float) -> bool:
 
     Retry through outages for the rest of the period, because until then this process would otherwise run the job again.
     """
-    if (held := slot.held) is None or held._is_overdue:
+    if (held := slot.held) is None or held.is_overdue:
         return False
     with slot.driver.loop.within(max(period_left_s, _LATE_RECORD_S_MIN)):
         while True:
             try:
-                is_recorded = await run(slot.driver, record_late(cast("Caller", held._contender)))
+                is_recorded = await run(slot.driver, record_late(cast("Caller", held.contender)))
             except CoordError as error:
                 slot.outlast(error)
                 await slot.driver.loop.sleep(slot.pause_s)

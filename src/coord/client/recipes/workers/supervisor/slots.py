@@ -18,7 +18,9 @@ from coord.client.core.in_doubt import RefusedInDoubt
 from coord.client.driver import Driver
 from coord.client.log import LOG
 from coord.client.recipes.outages import PAUSE_S, raise_unless_transient
+from coord.client.recipes.queue.item import Item
 from coord.client.recipes.session import Session
+from coord.client.recipes.workers.once.aio import Run
 from coord.client.recipes.workers.supervisor.handlers import Handler
 from coord.client.recipes.workers.supervisor.timer import Durations, Timer
 from coord.client.recipes.workers.work.aio import HeldWork
@@ -144,7 +146,7 @@ class Slots:
         if not self._routines:
             raise ValueError("the supervisor has no work: first call its queue(), partitions() or job()")
         self.session = session
-        self.loop = session.driver.loop
+        self.loop = session._holder.driver.loop
         self._opening = self.loop.lock()
         self._stopping = self.loop.event()
         self.timer = Timer(self.loop)
@@ -227,7 +229,7 @@ class Slots:
         the client's profile file was replaced. Return True only in that last case. Repeated warnings are suppressed
         across all of the supervisor's tasks.
         """
-        if (rest := self._refusals.without(self.session.driver, error)) is not None:
+        if (rest := self._refusals.without(self.session._holder.driver, error)) is not None:
             self._outage = raise_unless_transient("the supervisor", rest, self._outage)
         return rest is None
 
@@ -238,7 +240,7 @@ class Slots:
         except Exception as error:
             if not slot.has_failed:
                 self.fail(error)
-        if slot.held is not None and slot.scope.cancelled_caught and not slot.held._has_finished:
+        if slot.held is not None and slot.scope.cancelled_caught and not slot.held.has_finished:
             LOG.warning(
                 "the work on %s did not finish within the shutdown grace period, and is left to another worker",
                 slot.held.name,
@@ -274,7 +276,7 @@ class Slot:
 
     def __init__(self, slots: Slots) -> None:
         self._slots = slots
-        self.driver = slots.session.driver
+        self.driver = slots.session._holder.driver
         self.scope = slots.loop.scope()
         self.held: HeldWork | None = None
         """The queue item or job run that this slot is working on, until its outcome is recorded. It is None while the
@@ -323,22 +325,22 @@ class Slot:
         """
         self.pause_s = min(2 * self.pause_s, _REFUSED_PAUSE_S_MAX) if self._slots.outlast(error) else PAUSE_S
 
-    async def perform(self, work: Handler, durations: Durations, held: HeldWork) -> None:
-        """Run the program's work function on `held`, under its time limit.
+    async def perform(self, work: Handler, durations: Durations, owned: Item | Run) -> None:
+        """Run the program's work function on `owned`, under its time limit.
 
         From here on the slot counts as busy, so a stop gives it the grace period instead of cancelling it at once.
         """
         # A stop may have cancelled this slot just as it obtained the item or run. Then the work must not start.
         await self.driver.loop.checkpoint_if_cancelled()
-        self.held = held
+        self.held = held = owned._held
         self._began_at = self.driver.loop.now()
         try:
             with self._slots.timer.timing(held, durations):
-                await self.driver.loop.finish(work(held))
+                await self.driver.loop.finish(work(owned))
         except BaseException:
             self.has_failed = True
             raise
-        held._note_return()
+        held.note_return()
 
     @property
     def has_overrun(self) -> bool:

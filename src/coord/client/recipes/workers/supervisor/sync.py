@@ -16,14 +16,14 @@ from typing import Any, Final
 from coord.client.arguments import checked
 from coord.client.log import LOG
 from coord.client.recipes.bridge import run_to_end, settle
-from coord.client.recipes.lock.held import Held
-from coord.client.recipes.locks.lease.sync import BlockingLeaseHolder
-from coord.client.recipes.locks.session_pool.sync import pool_of
+from coord.client.recipes.lock.acquisition import pool_of
+from coord.client.recipes.lock.held import Held, HeldByThread
+from coord.client.recipes.lock.lock import BlockingOwned, Owned
+from coord.client.recipes.partitions import BlockingPartition
 from coord.client.recipes.queue.claim import ATTEMPTS, RETRY_DELAYS_S
-from coord.client.recipes.session import Session
+from coord.client.recipes.queue.item import BlockingItem
+from coord.client.recipes.session import BlockingSession, Session
 from coord.client.recipes.workers.once.sync import BlockingRun
-from coord.client.recipes.workers.partitions.sync import BlockingPartition
-from coord.client.recipes.workers.queue.sync import BlockingItem
 from coord.client.recipes.workers.supervisor import routines
 from coord.client.recipes.workers.supervisor.handlers import Handler, NotRun, logging_failure, require_one_argument
 from coord.client.recipes.workers.supervisor.program import as_main_program, limit_exit, limit_exit_if_uncaught
@@ -62,9 +62,9 @@ class BlockingSupervisor:
     ending.
     """
 
-    def __init__(self, session: BlockingLeaseHolder, grace: float) -> None:
-        self._ttl_s = session._requested_ttl_s
-        self._driver: BlockingDriver = session.driver
+    def __init__(self, session: BlockingSession, grace: float) -> None:
+        self._ttl_s = session._holder.requested_ttl_s
+        self._driver: BlockingDriver = session._holder.driver
         self._slots = Slots(grace)
         self._pool = _Pool()
 
@@ -84,7 +84,7 @@ class BlockingSupervisor:
         Work that lasts longer than `time_limit` seconds counts as a failed attempt, and loses its claim on the item.
         The other arguments are as for `Queue.claim`.
         """
-        handler = self._in_thread(work, partial(BlockingItem, self._driver), concurrency)
+        handler = self._in_thread(work, BlockingItem, concurrency)
         self._slots.add(*routines.consumers(name, handler, concurrency, attempts, retry_delays, time_limit))
 
     @checked
@@ -112,7 +112,7 @@ class BlockingSupervisor:
         The current period counts too. Unless `at_most_once` is set, work that raises, or lasts longer than `time_limit`
         seconds, is tried again while its period lasts. The pause before that grows from 1 s to 10 minutes.
         """
-        handler = self._in_thread(work, partial(BlockingRun, self._driver))
+        handler = self._in_thread(work, BlockingRun)
         self._slots.add_only(
             "job", name, routines.caller(name, handler, every, cron, timezone, at_most_once, time_limit)
         )
@@ -161,31 +161,29 @@ class BlockingSupervisor:
                 raise
 
     async def _serve(self, portal: Portal) -> None:
-        pool = pool_of(portal)
-        await self._slots.run(
-            Session(portal.driver, portal.nursery, pool.keepalive, pool.key_watchers, portal.clock, self._ttl_s)
-        )
+        await self._slots.run(Session(pool_of(portal), self._ttl_s))
 
-    def _in_thread(self, work: Callable[[Any], object], twin_of: Callable[[Any], Held], slots: int = 1) -> Handler:
+    def _in_thread(self, work: Callable[[Any], object], kind: type[BlockingOwned], slots: int = 1) -> Handler:
         """Return an async handler that runs `work` in a pool thread, and waits for it.
 
-        `twin_of` wraps the held item, run or partition in its blocking counterpart, which is what `work` receives.
+        `kind` is the blocking class of the item, run or partition, which is what `work` receives.
         """
         require_plain(work)
         require_one_argument(work)
         stuck: set[Future[None]] = set()
 
-        async def handle(held: Held) -> None:
+        async def handle(owned: Owned) -> None:
+            held = owned._held
             loop = self._slots.loop
-            twin = twin_of(held)
-            outcome = self._pool.submit(partial(_perform, self._driver, work, twin))
+            twin = HeldByThread(self._driver, held)
+            outcome = self._pool.submit(partial(_perform, self._driver, work, kind(twin)))
             ended = loop.event()
             outcome.add_done_callback(lambda _: self._driver.post(ended.set))
             self._slots.timer.when_stuck(held, ended.set)
             try:
                 await ended.wait()
             except BaseException:
-                twin._ask_to_stop(held._why_lost or "its supervisor is shutting down")
+                twin.ask_to_stop(held.why_lost or "its supervisor is shutting down")
                 # Keep waiting for the thread, at most until the grace period ends. While it runs, its partition must
                 # not move to another worker, and its slot must not take another item.
                 with self._slots.until_grace_ends(loop.scope(shield=True)):
@@ -219,14 +217,15 @@ class BlockingSupervisor:
             self._slots.fail(ThreadsStuck(text))
 
 
-def _perform(driver: BlockingDriver, work: Callable[[Any], object], held: Held) -> None:
+def _perform(driver: BlockingDriver, work: Callable[[Any], object], owned: Owned) -> None:
+    held = owned._held
     # Log failures here, in the work's thread. A logging handler may be slow, and on the client's thread it would delay
     # the renewal of leases.
-    with logging_failure(held), held._as_block(driver):
-        result = work(held)
+    with logging_failure(held), held.as_block(driver):
+        result = work(owned)
     if is_undone(result):
         raise NotRun
-    held._note_return()
+    held.note_return()
 
 
 class _Pool:

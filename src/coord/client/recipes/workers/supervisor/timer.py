@@ -76,18 +76,18 @@ class Timer:
         limit_s = durations.limit_s
         due_at = began_at + (max(LONG_S, 2 * durations.longest_s) if limit_s is None else limit_s)
         if limit_s is not None:
-            held._set_limit((due_at, limit_s))
+            held.set_limit((due_at, limit_s))
         timed = self._timed[held] = _Timed(began_at, limit_s, due_at)
         self._sleep.deadline = min(self._sleep.deadline, due_at)
         try:
             yield
         finally:
             # Check the limit here too, because work that blocks the event loop also keeps the timer task from running.
-            if limit_s is not None and self._loop.now() >= timed.due_at and not held._has_finished:
+            if limit_s is not None and self._loop.now() >= timed.due_at and not held.has_finished:
                 self._end(held, limit_s)
-            held._set_limit(None)
+            held.set_limit(None)
             del self._timed[held]
-        if held._is_overdue and limit_s is not None:
+        if held.is_overdue and limit_s is not None:
             raise TimeLimitExceeded(limit_s)
         durations.longest_s = max(durations.longest_s, self._loop.now() - began_at)
 
@@ -99,7 +99,7 @@ class Timer:
     def _act(self, held: HeldWork, timed: _Timed, now: float, nursery: Nursery) -> None:
         lasted_s = now - timed.began_at
         timed.due_at = now + max(lasted_s, LONG_S)
-        if held._has_finished and not held._is_overdue:
+        if held.has_finished and not held.is_overdue:
             return
         if timed.limit_s is None:
             LOG.warning(
@@ -108,7 +108,7 @@ class Timer:
                 held.name,
                 lasted_s,
             )
-        elif not held._is_overdue:
+        elif not held.is_overdue:
             self._end(held, timed.limit_s)
             timed.due_at = now + WIND_DOWN_S
         else:
@@ -123,10 +123,10 @@ class Timer:
                 # The work is still running after its time limit and the time to wind down. So the timer records the
                 # failure and releases the queue item or the job's lock. Normally the exit of the work's block does
                 # that, but stuck work may never get there.
-                nursery.start_soon(held._session.leave, held._contender)
+                nursery.start_soon(held.session.keys.delete, held.contender)
                 timed.on_stuck()
 
     def _end(self, held: HeldWork, limit_s: float) -> None:
-        if not held._is_overdue:
+        if not held.is_overdue:
             LOG.error("the work on %s has failed: it exceeded its time limit of %g s", held.name, limit_s)
-            held._mark_overdue()
+            held.mark_overdue()

@@ -7,11 +7,8 @@ from types import TracebackType
 from typing import cast
 
 from coord.client.clock import ends_at
-from coord.client.recipes.bridge import run_steps
+from coord.client.recipes.bridge import run_steps, watched_exit
 from coord.client.recipes.lock.lock import AcquirableLock, BlockingOwnershipT
-from coord.client.recipes.lock.held import Terms
-from coord.client.recipes.locks.lease.sync import BlockingLeaseHolder
-from coord.client.recipes.locks.skipped_exit import watched_exit
 from coord.client.recipes.workers.work.steps import Work
 from coord.client.steps import StepsTimeout
 from coord.client.sync import threads
@@ -20,11 +17,6 @@ from coord.errors import CoordError
 
 class BlockingWorkContext(AcquirableLock[BlockingOwnershipT]):
     """Holds a queue item or a job run during a `with` block, and records the block's outcome."""
-
-    def __init__(
-        self, session: BlockingLeaseHolder, kind: type[BlockingOwnershipT], work: Work, wait: float | None
-    ) -> None:
-        super().__init__(session.driver, session._begin, kind, Terms([work], wait))
 
     @watched_exit
     def __exit__(
@@ -55,10 +47,10 @@ class BlockingWorkContext(AcquirableLock[BlockingOwnershipT]):
         driver = self._driver
         block = self._block_of(threads.current_task(), None)
         owned = None if block is None else block.held
-        if owned is None or owned.is_lost:
+        if owned is None or owned.is_over:
             return
-        owned._leave_block(error)  # recording the outcome deletes the key of an item
-        work = cast("Work", owned._contender)
+        owned.leave_block(error)  # recording the outcome deletes the key of an item
+        work = cast("Work", owned.contender)
         work.note_outcome(error)
         if error is None:
             run_steps(driver, work.record())
