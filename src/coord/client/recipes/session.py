@@ -198,6 +198,11 @@ class SessionBase(Unpicklable, Generic[Context]):
             semaphore_of(self._holder.lease_deadline, name, permits, value), wait, release_in_background, reentrant
         )
 
+    def _call_of(self, job: jobs.Job, wait: float | None) -> tuple[Work, float]:
+        """Return the contender for one call of `once`, and how long it may wait."""
+        caller = jobs.caller_of(self._holder.lease_deadline, job, jobs.class_name)
+        return caller, job.default_wait_s if wait is None else wait
+
     def _lock(self, template: Contender, wait: float | None, in_background: bool, reentrant: bool) -> Context:
         raise NotImplementedError
 
@@ -325,10 +330,8 @@ class Session(SessionBase[LockContext[Lock]]):
         return await self._once(jobs.job_of(name, every, id, at_most_once, time.time, cron, timezone), work, wait)
 
     async def _once(self, job: jobs.Job, work: Callable[[runs.Run], Awaitable[object]], wait: float | None) -> bool:
-        caller = jobs.caller_of(self._holder.lease_deadline, job, jobs.class_name)
-        wait = job.default_wait_s if wait is None else wait
         try:
-            async with self._work_context(runs.Run, caller, wait) as run:
+            async with self._work_context(runs.Run, *self._call_of(job, wait)) as run:
                 await runs.withdraw_if_cancelled(run)
                 await self._holder.driver.loop.finish(work(run))
         except jobs.AlreadyDone:
@@ -526,10 +529,8 @@ class BlockingSession(SessionBase[AcquirableLock[BlockingLock]], Bridged[Any]):
         """
         work_functions.require_plain(work)
         job = jobs.job_of(name, every, id, at_most_once, time.time, cron, timezone)
-        caller = jobs.caller_of(self._holder.lease_deadline, job, jobs.class_name)
-        wait = job.default_wait_s if wait is None else wait
         try:
-            with self._work_context(blocking_runs.BlockingRun, caller, wait) as run:
+            with self._work_context(blocking_runs.BlockingRun, *self._call_of(job, wait)) as run:
                 work_functions.require_done(work(run))
         except jobs.AlreadyDone:
             return False

@@ -362,3 +362,13 @@ def test_an_interrupt_at_the_end_of_an_entry_leaves_no_block(listener, client, m
     assert not listener.node.keys_below(b"a/")
     with pytest.raises(RuntimeError, match="this thread has not acquired"):
         shared.release()
+
+
+def test_an_open_session_keeps_its_client_open_although_the_program_has_dropped_both(listener):
+    client = a_client(listener)
+    driver = weakref.ref(client._driver)
+    client.session().__enter__()
+    del client
+    gc.collect()
+    assert not driver().is_closed
+    driver().close()

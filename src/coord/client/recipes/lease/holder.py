@@ -252,10 +252,15 @@ class BlockingLeaseHolder(LeaseState):
 
         def make(portal: Portal) -> LeaseHolder:
             holder = new_holder(portal, self.requested_ttl_s, self.margin_s)
-            holder._report_end = self.lost.set
+            holder._report_end = self._end
             return holder
 
         return Entered(self.driver, make, lambda holder: requests.lease_revoke(holder.lease_deadline.lease))
+
+    def _end(self) -> None:
+        # The client's thread refers to this method, and so to the driver. That keeps the client open for as long as the
+        # session is, even if the program has dropped both.
+        self.lost.set()
 
     def adopt(self, inner: LeaseHolder) -> None:
         """Follow the lease of `inner`, which the client's thread has just entered."""

@@ -40,12 +40,12 @@ _CLOSING_PASSES: Final = 3
 blocks."""
 
 
-class KeyUser(Protocol):
+class Reserver(Protocol):
     """An object that uses one of a session's keys for a task or thread, such as a lock contender or a barrier party."""
 
     @property
     def key(self) -> bytes:
-        """The key in the store that this user puts, and needs exclusive use of within the session."""
+        """The key in the store that this reserver puts, and needs exclusive use of within the session."""
 
     @property
     def name(self) -> str:
@@ -59,7 +59,7 @@ class KeyUser(Protocol):
         """
 
     def leave(self) -> Steps[object]:
-        """Return the steps that delete the user's key from the store."""
+        """Return the steps that delete the reserver's key from the store."""
 
 
 def remove_key(key: bytes, lease: int, fence: Fence | None = None) -> Steps[bool]:
@@ -80,14 +80,14 @@ def remove_key(key: bytes, lease: int, fence: Fence | None = None) -> Steps[bool
     return True
 
 
-def remove_keys(users: Sequence[KeyUser]) -> Steps[object]:
-    """Return the steps that delete the store keys of `users`, such as lock contenders, in a single write.
+def remove_keys(reservers: Sequence[Reserver]) -> Steps[object]:
+    """Return the steps that delete the store keys of `reservers`, such as lock contenders, in a single write.
 
-    A single user supplies its own steps, through its `leave`.
+    A single reserver supplies its own steps, through its `leave`.
     """
-    if len(users) == 1:
-        return users[0].leave()
-    return call(requests.delete_keys([user.key for user in users]))
+    if len(reservers) == 1:
+        return reservers[0].leave()
+    return call(requests.delete_keys([reserver.key for reserver in reservers]))
 
 
 def _nobody_waits() -> None:
@@ -98,7 +98,7 @@ def _nobody_waits() -> None:
 class Reservation:
     """A task's or thread's place in the local queue for one of the session's keys."""
 
-    user: KeyUser
+    reserver: Reserver
     shared: object
     """Identifies the lock object that the task entered, or is the sentinel `TAKES_TURNS` for an exclusive lock. A task
     may queue behind another task for the same key of the session only if both have the same value here. Otherwise it
@@ -121,7 +121,7 @@ class Reservations:
     """
 
     _queues: dict[bytes, OrderedDict[int, Reservation]] = field(factory=dict)
-    """The queue of reservations for each key. Each queue is indexed by `id(user)`, so that leaving it is fast."""
+    """The queue of reservations for each key. Each queue is indexed by `id(reserver)`, so that leaving it is fast."""
     _by_task: dict[tuple[bytes, object], Reservation] = field(factory=dict)
     on_empty: Callable[[], object] = _nobody_waits
     """Called when no task is using or waiting for any of the session's keys any more."""
@@ -135,28 +135,28 @@ class Reservations:
         Raises `ValueError` if the same task already uses or awaits the key. It also does if the task ahead entered a
         different lock object, unless the lock is exclusive (see `Reservation.shared`).
         """
-        user = reservation.user
-        queue = self._queues.get(user.key) or OrderedDict()
+        reserver = reservation.reserver
+        queue = self._queues.get(reserver.key) or OrderedDict()
         if queue:
-            own = self._by_task.get((user.key, reservation.task))
+            own = self._by_task.get((reserver.key, reservation.task))
             if own is not None and not own.is_pending_delete:
-                raise reentry_error(user.name, "" if reservation.shared is TAKES_TURNS else f"; {user.advice}")
+                raise reentry_error(reserver.name, "" if reservation.shared is TAKES_TURNS else f"; {reserver.advice}")
             last = next(reversed(queue.values()))
             if last.shared is not reservation.shared and not last.is_pending_delete:
                 raise ValueError(
-                    f"another task of this session already holds or is waiting for {user.name}: {user.advice}"
+                    f"another task of this session already holds or is waiting for {reserver.name}: {reserver.advice}"
                 )
-        queue[id(user)] = reservation
-        self._queues[user.key] = queue
-        self._by_task[user.key, reservation.task] = reservation
+        queue[id(reserver)] = reservation
+        self._queues[reserver.key] = queue
+        self._by_task[reserver.key, reservation.task] = reservation
         return len(queue) == 1
 
-    def join_if_free(self, users: Sequence[KeyUser], task: object) -> bool:
-        """Reserve the keys of all `users` for `task` and return True, or none if any is already reserved."""
-        if any(user.key in self._queues for user in users):
+    def join_if_free(self, reservers: Sequence[Reserver], task: object) -> bool:
+        """Reserve the keys of all `reservers` for `task` and return True, or none if any is already reserved."""
+        if any(reserver.key in self._queues for reserver in reservers):
             return False
-        for user in users:
-            self.join(Reservation(user, TAKES_TURNS, task))
+        for reserver in reservers:
+            self.join(Reservation(reserver, TAKES_TURNS, task))
         return True
 
     def first(self, key: bytes) -> Reservation | None:
@@ -164,28 +164,28 @@ class Reservations:
         queue = self._queues.get(key)
         return next(iter(queue.values())) if queue else None
 
-    def users(self) -> list[KeyUser]:
+    def reservers(self) -> list[Reserver]:
         """Return the objects, such as lock contenders, that currently have the use of one of the session's keys.
 
         Those that are queued behind another task, or whose key is being deleted, are left out.
         """
         firsts = (next(iter(queue.values())) for queue in self._queues.values())
-        return [reservation.user for reservation in firsts if not reservation.is_pending_delete]
+        return [reservation.reserver for reservation in firsts if not reservation.is_pending_delete]
 
     def has_turn(self, reservation: Reservation) -> bool:
         """Return whether the task of `reservation` is first among the session's tasks that want the same key."""
-        return self.first(reservation.user.key) is reservation
+        return self.first(reservation.reserver.key) is reservation
 
-    def has_key(self, user: KeyUser) -> bool:
-        """Return whether `user` is first in the queue for its key, and has not begun to delete it.
+    def has_key(self, reserver: Reserver) -> bool:
+        """Return whether `reserver` is first in the queue for its key, and has not begun to delete it.
 
-        Only such a user may delete the key. A waiting user would delete it from under another task.
+        Only such a reserver may delete the key. A waiting reserver would delete it from under another task.
         """
-        first = self.first(user.key)
-        return first is not None and first.user is user and not first.is_pending_delete
+        first = self.first(reserver.key)
+        return first is not None and first.reserver is reserver and not first.is_pending_delete
 
     def has_pending_delete(self, key: bytes) -> bool:
-        """Return whether the last user of `key` is done with it, but the key's delete is not confirmed yet."""
+        """Return whether the last reserver of `key` is done with it, but the key's delete is not confirmed yet."""
         first = self.first(key)
         return first is not None and first.is_pending_delete
 
@@ -193,16 +193,16 @@ class Reservations:
         """Return whether `key` is being deleted and no task is waiting for it, so that a newcomer would get it next."""
         return self.has_pending_delete(key) and len(self._queues[key]) == 1
 
-    def leave(self, user: KeyUser, *, pending_delete: bool = False) -> None:
-        """Remove the user from the queue for its key, and wake the first reservation that remains.
+    def leave(self, reserver: Reserver, *, pending_delete: bool = False) -> None:
+        """Remove the reserver from the queue for its key, and wake the first reservation that remains.
 
         With `pending_delete`, the reservation is only marked, and keeps the next task waiting until `leave` is called
-        again after the delete. Calling this for a user that has already left is harmless.
+        again after the delete. Calling this for a reserver that has already left is harmless.
         """
-        key = user.key
+        key = reserver.key
         if (queue := self._queues.get(key)) is None:
             return
-        if (reservation := queue.get(identity := id(user))) is not None:
+        if (reservation := queue.get(identity := id(reserver))) is not None:
             if pending_delete:
                 reservation.is_pending_delete = True
                 return
@@ -216,11 +216,11 @@ class Reservations:
             if not self._queues:
                 self.on_empty()
 
-    def timeout_cause(self, user: KeyUser) -> str:
-        """Return a text that explains why a task timed out in its session's local queue for the key of `user`."""
+    def timeout_cause(self, reserver: Reserver) -> str:
+        """Return a text that explains why a task timed out in its session's local queue for the key of `reserver`."""
         return (
             "the key left by an earlier attempt to acquire it has not been deleted yet"
-            if self.has_pending_delete(user.key)
+            if self.has_pending_delete(reserver.key)
             else HELD_HERE
         )
 
@@ -262,8 +262,10 @@ class SessionKeys:
         """The registrations whose keys have this lease. After its first session, a registration reserves no key."""
         self._is_reported = False
 
-    async def reserve(self, user: KeyUser, shared: object, deadline: float = math.inf, task: object = None) -> None:
-        """Reserve the key of a lock or barrier (`user`) for one task of this session, until `delete` is called.
+    async def reserve(
+        self, reserver: Reserver, shared: object, deadline: float = math.inf, task: object = None
+    ) -> None:
+        """Reserve the key of a lock or barrier (`reserver`) for one task of this session, until `delete` is called.
 
         This is local, and sends no request. The reservation belongs to the current task, or to `task` if given, which
         identifies a thread of a blocking client. If another task has the key, or its delete is still pending (S26),
@@ -271,7 +273,7 @@ class SessionKeys:
         another task did with a different `shared` object.
         """
         self._driver.require_own_run()
-        reservation = Reservation(user, shared, task or weak_task(self._loop.task()))
+        reservation = Reservation(reserver, shared, task or weak_task(self._loop.task()))
         try:
             has_key = self.reservations.join(reservation)
         except ValueError:
@@ -287,46 +289,48 @@ class SessionKeys:
                     await woken.wait()
                 self.lease_deadline.check()
                 if not woken.is_set():
-                    raise LockTimeout(f"{user.name} was not acquired: {self.reservations.timeout_cause(user)}")
+                    raise LockTimeout(f"{reserver.name} was not acquired: {self.reservations.timeout_cause(reserver)}")
         except BaseException:
-            self.reservations.leave(user)
+            self.reservations.leave(reserver)
             raise
 
-    async def delete(self, user: KeyUser) -> bool:
-        """Delete the key of a lock or barrier (`user`), and return whether the cluster confirmed that in time.
+    async def delete(self, reserver: Reserver) -> bool:
+        """Delete the key of a lock or barrier (`reserver`), and return whether the cluster confirmed that in time.
 
         If it did not, the delete is retried in the background (S26). If no delete is needed, as in a lost session, the
         result is True.
         """
-        return await self.delete_all([user])
+        return await self.delete_all([reserver])
 
     async def delete_all(
-        self, users: Sequence[KeyUser], when_sent: Callable[[], object] | None = None, timeout_s: float = 0.0
+        self, reservers: Sequence[Reserver], when_sent: Callable[[], object] | None = None, timeout_s: float = 0.0
     ) -> bool:
         """Like `delete`, for several keys in one write. `when_sent` is called right after the request is sent."""
-        users = list(filter(self.reservations.has_key, users))
-        is_removed = not users or self.lease_deadline.is_lost  # the keys of a lost session are deleted with its lease
+        reservers = list(filter(self.reservations.has_key, reservers))
+        is_removed = (
+            not reservers or self.lease_deadline.is_lost
+        )  # the keys of a lost session are deleted with its lease
         if is_removed:
             self.report_if_lost()
-        for user in users:
+        for reserver in reservers:
             # Mark the key as being deleted. A task of this session that now asks for the same key waits for the delete,
             # instead of getting an error because the key is in use.
-            self.reservations.leave(user, pending_delete=True)
+            self.reservations.leave(reserver, pending_delete=True)
         try:
             if not is_removed:
-                await run(self._driver, remove_keys(users), timeout_s or self._driver.cleanup_timeout_s, when_sent)
+                await run(self._driver, remove_keys(reservers), timeout_s or self._driver.cleanup_timeout_s, when_sent)
                 is_removed = True
         except (CoordError, StepsTimeout):
             pass
         finally:
-            for user in users:
+            for reserver in reservers:
                 if is_removed:
-                    self.reservations.leave(user)
+                    self.reservations.leave(reserver)
                 else:
-                    self._nursery.start_soon(self._retry_delete, user)
+                    self._nursery.start_soon(self._retry_delete, reserver)
         return is_removed
 
-    def delete_in_background(self, user: KeyUser, delete: Request[None]) -> None:
+    def delete_in_background(self, reserver: Reserver, delete: Request[None]) -> None:
         """Release a lock without waiting: send the delete of its key, and let the session's next task use the key.
 
         The delete is fenced, so it cannot remove a newer key of the same name. A background task is started only if it
@@ -336,20 +340,20 @@ class SessionKeys:
         def on_error(error: Exception) -> None:
             if not isinstance(error, FenceLost | ClientClosed):
                 self._nursery.start_soon(
-                    self._retry, partial(remove_key, user.key, self.lease_deadline.lease, delete.fence)
+                    self._retry, partial(remove_key, reserver.key, self.lease_deadline.lease, delete.fence)
                 )
 
         with suppress(ClientClosed):
             self._driver.post(delete, on_error)
-        self.reservations.leave(user)
+        self.reservations.leave(reserver)
 
-    async def _retry_delete(self, user: KeyUser) -> None:
+    async def _retry_delete(self, reserver: Reserver) -> None:
         """Keep retrying the delete of a lock or barrier key, after the first attempt failed or timed out.
 
         No other task of the session can use that key until this has finished.
         """
-        await self._retry(user.leave)
-        self.reservations.leave(user)
+        await self._retry(reserver.leave)
+        self.reservations.leave(reserver)
 
     async def _retry(self, removal: Callable[[], Steps[object]]) -> None:
         """Run the steps that delete a key again and again, until they succeed or the session is lost.
@@ -374,6 +378,6 @@ class SessionKeys:
         if self._is_reported or not self.lease_deadline.is_lost or self.lease_deadline.cause is None:
             return
         self._is_reported = True
-        holders = [one for one in (*self.reservations.users(), *self.registrars) if isinstance(one, Holder)]
+        holders = [one for one in (*self.reservations.reservers(), *self.registrars) if isinstance(one, Holder)]
         if keys := [key for holder in holders for key in holder.held_keys()]:
             self._reports.add(self.lease_deadline, keys)

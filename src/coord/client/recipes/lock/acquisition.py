@@ -385,7 +385,7 @@ class Acquisition(ABC):
         """Return the error for a wait that timed out while it was queued behind another task of the same session."""
         cause = session.keys.reservations.timeout_cause(self._contender)
         first = session.keys.reservations.first(self._contender.key)
-        ahead = self._contender if first is None else cast("Contender", first.user)
+        ahead = self._contender if first is None else cast("Contender", first.reserver)
         is_leaving = first is not None and first.is_pending_delete
         if ahead.is_owner and not is_leaving:
             return self._timeout(LockTaken, cause)
