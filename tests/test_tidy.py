@@ -435,6 +435,12 @@ def test_a_client_on_trio_loads_no_asyncio() -> None:
     assert "asyncio" not in loaded_by("import coord.client.client")
 
 
+@pytest.mark.slow
+def test_an_async_client_loads_no_event_loop_for_threads() -> None:
+    """The blocking client's driver and bridge would add a tenth to the start of an async program."""
+    assert not loaded_by("import coord.client.client") & {"coord.client.sync.portal", "concurrent.futures"}
+
+
 def test_a_script_that_only_puts_and_gets_loads_no_recipes() -> None:
     loaded = loaded_by("import coord; coord.connect_sync().close()")
     assert not [name for name in loaded if name.startswith("coord.client.recipes.")]

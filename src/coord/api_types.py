@@ -52,10 +52,10 @@ from coord.client.core.counters import Counters
 from coord.client.fence import Fence
 from coord.client.header import Header
 from coord.client.pages import Pages
+from coord.client.recipes.discovery import Policy
 from coord.client.recipes.lock.decorator import CurrentLock
 from coord.client.recipes.lock.lock import AcquirableLock, BlockingOwnership, LockContext, Ownership
-from coord.client.recipes.views.discovery.state import Policy
-from coord.client.recipes.views.registration.checks import CheckFunction
+from coord.client.recipes.registration.checks import CheckFunction
 from coord.client.requests import Pairs, RangeOptions
 from coord.client.responses import (
     Batch,

@@ -16,7 +16,7 @@ from coord.cli.guardian.launcher import BackgroundCommand, CannotRun, CommandExi
 from coord.cli.guardian.process import TAIL_BYTES
 from coord.client.log import LOG
 from coord.client.recipes.queue.item import BlockingItem
-from coord.client.recipes.workers.work.aio import HeldWork
+from coord.client.recipes.work import HeldWork
 from coord.command_base.errors import CommandError
 from coord.system.linux_calls import memory_file
 

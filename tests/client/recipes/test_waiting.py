@@ -8,8 +8,8 @@ import trio
 
 import coord
 from coord import ConnectionFailed, LockTaken, LockTimeout, LockUnreachable
+from coord.client.recipes.cache.range_cache import RangeCache
 from coord.client.recipes.runner import no_endpoint_reached
-from coord.client.recipes.views.cache.aio import RangeCache
 from simulators.nodes.scenarios import play
 from tests.client.recipes.blocking_rig import a_client, served, wait_until
 from tests.client.recipes.lock.test_client_locks import hold

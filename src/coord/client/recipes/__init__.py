@@ -5,5 +5,7 @@ I/O. `runner.py` carries out those steps on an event loop, and `bridge.py` lets 
 that loop. `outages.py` says which errors they wait out. Read the start of `barrier.py` first, for a small example.
 
 `session.py` is the object through which programs use the recipes that need a `lease/`. `lock/` is the largest of these,
-and `election.py`, `queue/` and `partitions.py` build on it.
+and `election.py` builds on it. So do `queue/`, `jobs/` and `partitions.py`, which distribute work, while `supervisor/`
+keeps that work running. `view.py`, `settings.py`, `discovery.py` and `observer.py` follow keys through `cache/`.
+`registration/` writes the keys that discovery reads.
 """

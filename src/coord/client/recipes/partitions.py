@@ -30,6 +30,7 @@ from coord.client.core.watch_state import WatchState
 from coord.client.driver import Driver
 from coord.client.fence import KeyFence
 from coord.client.recipes.bridge import result_of, run_to_end, start_thread
+from coord.client.recipes.cache.contents import CacheState
 from coord.client.recipes.lease.deadline import LeaseDeadline, call_until_lost
 from coord.client.recipes.lease.holder import BlockingLeaseHolder, LeaseHolder
 from coord.client.recipes.lease.keys import remove_key
@@ -39,12 +40,11 @@ from coord.client.recipes.lock.held import Held, HeldByThread, HeldOnLoop, KeyWa
 from coord.client.recipes.lock.lock import BlockingOwned, Lock, LockContext, Owned
 from coord.client.recipes.outages import PAUSE_S
 from coord.client.recipes.runner import run
-from coord.client.recipes.views.cache.state import CacheState
-from coord.client.recipes.workers.work.kinds import require_done
 from coord.client.responses import ranges_of
 from coord.client.steps import Steps, call
 from coord.client.txn import Key, create_revision, lease_of, value
 from coord.client.watch import Watch
+from coord.client.work_functions import require_done
 from coord.client.work_keys.records import checked_name
 from coord.errors import ClientClosed, CoordError, FenceLost, LockLost, ResourceExhausted
 from coord.loops.loop import Scope

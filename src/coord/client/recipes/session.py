@@ -40,38 +40,33 @@ from coord.client.recipes.lock.lock import (
     LockContext,
     OwnershipT,
 )
-from coord.client.recipes.views.registration.defaults import CHECK_INTERVAL_S, FAIL_AFTER, PASS_AFTER
+from coord.client.recipes.registration import CHECK_INTERVAL_S, FAIL_AFTER, PASS_AFTER
 from coord.client.txn import Key
 from coord.types import LeaseId
 
 if TYPE_CHECKING:
-    from coord.client.recipes import barrier
+    from coord.client import work_functions
+    from coord.client.recipes import barrier, blocking_work
     from coord.client.recipes import partitions as partitioning
-    from coord.client.recipes.views.registration import aio as registration
-    from coord.client.recipes.views.registration import checks
-    from coord.client.recipes.views.registration import steps as registrar
-    from coord.client.recipes.views.registration import sync as blocking_registration
-    from coord.client.recipes.workers.once import aio as runs
-    from coord.client.recipes.workers.once import steps as jobs
-    from coord.client.recipes.workers.once import sync as blocking_runs
-    from coord.client.recipes.workers.work import aio as async_work
-    from coord.client.recipes.workers.work import kinds as work_functions
-    from coord.client.recipes.workers.work import sync as blocking_work
-    from coord.client.recipes.workers.work.steps import Work
+    from coord.client.recipes import work as async_work
+    from coord.client.recipes.jobs import caller as jobs
+    from coord.client.recipes.jobs import run as runs
+    from coord.client.recipes.registration import blocking as blocking_registration
+    from coord.client.recipes.registration import checks, registrar, registration
+    from coord.client.recipes.work import Work
     from coord.client.sync.driver import BlockingDriver
 else:
-    async_work = LazyModule("coord.client.recipes.workers.work.aio")
+    async_work = LazyModule("coord.client.recipes.work")
     barrier = LazyModule("coord.client.recipes.barrier")
-    blocking_registration = LazyModule("coord.client.recipes.views.registration.sync")
-    blocking_runs = LazyModule("coord.client.recipes.workers.once.sync")
-    blocking_work = LazyModule("coord.client.recipes.workers.work.sync")
-    checks = LazyModule("coord.client.recipes.views.registration.checks")
-    jobs = LazyModule("coord.client.recipes.workers.once.steps")
+    blocking_registration = LazyModule("coord.client.recipes.registration.blocking")
+    blocking_work = LazyModule("coord.client.recipes.blocking_work")
+    checks = LazyModule("coord.client.recipes.registration.checks")
+    jobs = LazyModule("coord.client.recipes.jobs.caller")
     partitioning = LazyModule("coord.client.recipes.partitions")
-    registrar = LazyModule("coord.client.recipes.views.registration.steps")
-    registration = LazyModule("coord.client.recipes.views.registration.aio")
-    runs = LazyModule("coord.client.recipes.workers.once.aio")
-    work_functions = LazyModule("coord.client.recipes.workers.work.kinds")
+    registrar = LazyModule("coord.client.recipes.registration.registrar")
+    registration = LazyModule("coord.client.recipes.registration.registration")
+    runs = LazyModule("coord.client.recipes.jobs.run")
+    work_functions = LazyModule("coord.client.work_functions")
 
 
 class SessionBase(Unpicklable, Generic[Context]):
@@ -501,7 +496,7 @@ class BlockingSession(SessionBase[AcquirableLock[BlockingLock]], Bridged[Any]):
     def once(
         self,
         name: Key,
-        work: Callable[[blocking_runs.BlockingRun], object],
+        work: Callable[[blocking_work.BlockingRun], object],
         *,
         every: float | str | timedelta | None = None,
         cron: str | None = None,
@@ -530,7 +525,7 @@ class BlockingSession(SessionBase[AcquirableLock[BlockingLock]], Bridged[Any]):
         work_functions.require_plain(work)
         job = jobs.job_of(name, every, id, at_most_once, time.time, cron, timezone)
         try:
-            with self._work_context(blocking_runs.BlockingRun, *self._call_of(job, wait)) as run:
+            with self._work_context(blocking_work.BlockingRun, *self._call_of(job, wait)) as run:
                 work_functions.require_done(work(run))
         except jobs.AlreadyDone:
             return False

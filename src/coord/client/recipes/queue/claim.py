@@ -25,7 +25,7 @@ from coord.client.recipes.queue.head import Head, Stored, read_head
 from coord.client.recipes.queue.memory import Ask, QueueState, Suspect
 from coord.client.recipes.queue.offer import first_of, position_in
 from coord.client.recipes.queue.shared_search import SharedSearch, search_of
-from coord.client.recipes.workers.work.steps import TimeLimitExceeded, Work
+from coord.client.recipes.work import TimeLimitExceeded, Work
 from coord.client.requests import RangeOptions, Request
 from coord.client.responses import TxnResponse
 from coord.client.steps import Answer, AwaitChange, Pause, Reply, Steps, ask_once

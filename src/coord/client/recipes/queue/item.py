@@ -6,7 +6,7 @@ from typing import cast
 
 from coord.client.recipes.lock.lock import BlockingLock, Lock, Owned
 from coord.client.recipes.queue.claim import Consumer
-from coord.client.recipes.workers.work.aio import HeldWork
+from coord.client.recipes.work import HeldWork
 from coord.client.work_keys.queue_keys import checked_delay
 
 
