@@ -46,9 +46,9 @@ from coord.types import LeaseId
 
 if TYPE_CHECKING:
     from coord.client import work_functions
-    from coord.client.recipes import barrier, blocking_work
+    from coord.client.recipes import barrier
     from coord.client.recipes import partitions as partitioning
-    from coord.client.recipes import work as async_work
+    from coord.client.recipes import work as recording
     from coord.client.recipes.jobs import caller as jobs
     from coord.client.recipes.jobs import run as runs
     from coord.client.recipes.registration import blocking as blocking_registration
@@ -56,10 +56,9 @@ if TYPE_CHECKING:
     from coord.client.recipes.work import Work
     from coord.client.sync.driver import BlockingDriver
 else:
-    async_work = LazyModule("coord.client.recipes.work")
+    recording = LazyModule("coord.client.recipes.work")
     barrier = LazyModule("coord.client.recipes.barrier")
     blocking_registration = LazyModule("coord.client.recipes.registration.blocking")
-    blocking_work = LazyModule("coord.client.recipes.blocking_work")
     checks = LazyModule("coord.client.recipes.registration.checks")
     jobs = LazyModule("coord.client.recipes.jobs.caller")
     partitioning = LazyModule("coord.client.recipes.partitions")
@@ -253,8 +252,8 @@ class Session(SessionBase[LockContext[Lock]]):
         return LockContext(self._holder.driver, begin, kind, terms)
 
     def _work_context(self, kind: type[OwnershipT], work: Work, wait: float | None) -> LockContext[OwnershipT]:
-        begin = partial(SessionAcquisition, self._holder, self._pool.key_watchers, async_work.HeldWork)
-        return async_work.WorkContext(self._holder.driver, begin, kind, Terms([work], wait))
+        begin = partial(SessionAcquisition, self._holder, self._pool.key_watchers, recording.HeldWork)
+        return recording.WorkContext(self._holder.driver, begin, kind, Terms([work], wait))
 
     def _lock(self, template: Contender, wait: float | None, in_background: bool, reentrant: bool) -> LockContext[Lock]:
         return self._context(Lock, Terms([template], wait, in_background, reentrant))
@@ -450,7 +449,7 @@ class BlockingSession(SessionBase[AcquirableLock[BlockingLock]], Bridged[Any]):
         self, kind: type[BlockingOwnershipT], work: Work, wait: float | None
     ) -> AcquirableLock[BlockingOwnershipT]:
         begin = partial(begin_in_session, self._holder)
-        return blocking_work.BlockingWorkContext(self._holder.driver, begin, kind, Terms([work], wait))
+        return recording.BlockingWorkContext(self._holder.driver, begin, kind, Terms([work], wait))
 
     def _lock(
         self, template: Contender, wait: float | None, in_background: bool, reentrant: bool
@@ -496,7 +495,7 @@ class BlockingSession(SessionBase[AcquirableLock[BlockingLock]], Bridged[Any]):
     def once(
         self,
         name: Key,
-        work: Callable[[blocking_work.BlockingRun], object],
+        work: Callable[[runs.BlockingRun], object],
         *,
         every: float | str | timedelta | None = None,
         cron: str | None = None,
@@ -525,7 +524,7 @@ class BlockingSession(SessionBase[AcquirableLock[BlockingLock]], Bridged[Any]):
         work_functions.require_plain(work)
         job = jobs.job_of(name, every, id, at_most_once, time.time, cron, timezone)
         try:
-            with self._work_context(blocking_work.BlockingRun, *self._call_of(job, wait)) as run:
+            with self._work_context(runs.BlockingRun, *self._call_of(job, wait)) as run:
                 work_functions.require_done(work(run))
         except jobs.AlreadyDone:
             return False

@@ -1,7 +1,7 @@
 """A lock that records the outcome of its block when it is released. Queue claims and job runs build on it.
 
 `Work` is the contender, which also writes the success or the failure, and does no I/O. `WorkContext` tells it how the
-block ended, as `blocking_work.py` does for threads.
+block ended, as `BlockingWorkContext` does for threads.
 """
 
 from __future__ import annotations
@@ -13,17 +13,20 @@ from typing import Any, Self, cast
 from attrs import define, evolve, field
 
 from coord.client import op, requests
+from coord.client.clock import ends_at
 from coord.client.fence import KeyFence
+from coord.client.recipes.bridge import run_steps, watched_exit
 from coord.client.recipes.lease.deadline import LeaseDeadline, call_until_lost
 from coord.client.recipes.lock.contender import Contender
 from coord.client.recipes.lock.held import Held, HeldOnLoop
-from coord.client.recipes.lock.lock import Block, LockContext, OwnershipT
+from coord.client.recipes.lock.lock import AcquirableLock, Block, BlockingOwnershipT, LockContext, OwnershipT
 from coord.client.recipes.runner import run
 from coord.client.requests import Request
 from coord.client.responses import TxnResponse
-from coord.client.steps import Steps, call
+from coord.client.steps import Steps, StepsTimeout, call
+from coord.client.sync import threads
 from coord.client.txn import Operation
-from coord.errors import FenceLost
+from coord.errors import CoordError, FenceLost
 from coord.loops.current import weak_task
 
 
@@ -153,3 +156,42 @@ class WorkContext(LockContext[OwnershipT]):
             await super().__aexit__(type(raised), raised, raised.__traceback__)
             raise
         return await super().__aexit__(kind, error, trace)
+
+
+class BlockingWorkContext(AcquirableLock[BlockingOwnershipT]):
+    """Holds a queue item or a job run during a `with` block, and records the block's outcome."""
+
+    @watched_exit
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        try:
+            self._record(error)
+        except BaseException as raised:
+            super().__exit__(type(raised), raised, raised.__traceback__)
+            raise
+        super().__exit__(kind, error, trace)
+
+    def acquire(self) -> BlockingOwnershipT:
+        """Raise `TypeError`. Work needs a `with` block, because only its exit shows whether the work succeeded."""
+        raise TypeError(
+            f"acquire() cannot be used for {self._terms.templates[0].name}: use a `with` block, which records the "
+            "outcome when it exits"
+        )
+
+    async def __aenter__(self) -> BlockingOwnershipT:
+        """Raise `TypeError`, because the inherited `__aexit__` would not record the outcome of the work."""
+        raise TypeError(
+            f"`async with` cannot be used for {self._terms.templates[0].name} with the blocking client: use a plain "
+            "`with` block, or the async client from coord.connect"
+        )
+
+    def _record(self, error: BaseException | None) -> None:
+        driver = self._driver
+        if (work := end_work(self._block_of(threads.current_task(), None), error)) is None:
+            return
+        if error is None:
+            run_steps(driver, work.record())
+        elif isinstance(error, Exception):
+            with suppress(CoordError, StepsTimeout):
+                run_steps(driver, work.record(), ends_at(driver.timeout))

@@ -15,7 +15,7 @@ def test_it_keeps_its_fence_and_succeeds_beyond_its_time_limit(caplog):
 
         async def work(item):
             await client.put("before", b"", fence=item)
-            item._has_finished = True
+            item._held.has_finished = True
             await trio.sleep(10)
             await client.put("after", b"", fence=item)
 
@@ -34,7 +34,7 @@ def test_it_keeps_its_fence_and_succeeds_beyond_its_time_limit(caplog):
 def test_it_succeeds_if_it_returns_after_its_limit_but_before_the_timer_has_woken(caplog):
     async def scenario(node, network, opened):
         async def work(item):
-            item._has_finished = True
+            item._held.has_finished = True
             supervisor.stop()
             trio.lowlevel.current_clock().jump(2)
 
@@ -52,7 +52,7 @@ def test_it_succeeds_if_it_returns_after_its_limit_but_before_the_timer_has_woke
 def test_a_stop_warns_only_of_work_that_it_cuts_short(caplog, has_finished, lasts_s, warns):
     async def scenario(node, network, opened):
         async def work(item):
-            item._has_finished = has_finished
+            item._held.has_finished = has_finished
             supervisor.stop(5)
             await trio.sleep(lasts_s)
 

@@ -5,6 +5,7 @@ If it did, `record_late` in `caller.py` can still record the success, so that th
 
 from __future__ import annotations
 
+import threading
 from collections.abc import Iterator
 from itertools import count
 from typing import Protocol, cast
@@ -12,7 +13,7 @@ from typing import Protocol, cast
 from attrs import define, field
 
 from coord.client.header import Header
-from coord.client.recipes.lock.lock import Lock, Owned
+from coord.client.recipes.lock.lock import BlockingLock, Lock, Owned
 from coord.client.recipes.work import HeldWork
 
 
@@ -97,6 +98,19 @@ class Run(OwnedRun, Lock):
     """
 
     _held: HeldWork
+
+
+class BlockingRun(OwnedRun, BlockingLock):
+    """A run of a job; `BlockingSession.once` gives it to the work.
+
+    It fences the writes of the work, unless the job is at-most-once. Pass it to other writes as `fence=run`.
+    """
+
+    @property
+    def lost(self) -> threading.Event:
+        """An event that is set once the run's lock is lost. Threads can wait for it."""
+        self._completion.watches_loss = True
+        return super().lost
 
 
 async def withdraw_if_cancelled(run: Run) -> None:

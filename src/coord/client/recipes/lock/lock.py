@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, suppress
 from functools import partial
 from types import FrameType, TracebackType
-from typing import TYPE_CHECKING, Generic, NoReturn, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, NoReturn, Self, TypeVar
 
 from attrs import define, evolve
 
@@ -183,7 +183,7 @@ class Block(Generic[HeldT]):
     """For the blocking client, the Trio or asyncio task that took the lock, if any. `task` may name only its thread."""
 
 
-class Reusable(Unpicklable, Generic[HeldT]):
+class Reusable(Unpicklable):
     """The base class of the context managers that `client.lock(...)` and similar methods return.
 
     Several tasks may enter the same object, any number of times. Each entry gets its own `Held`.
@@ -195,7 +195,7 @@ class Reusable(Unpicklable, Generic[HeldT]):
 
     def __init__(self, terms: Terms) -> None:
         self._terms = terms
-        self._blocks: dict[Block[HeldT], None] = {}
+        self._blocks: dict[Block[Any], None] = {}
         """The active uses of this object, as an ordered set. There can be several: readers hold a lock together, and a
         block that has lost the lock may still be running when the next holder enters."""
 
@@ -229,7 +229,7 @@ class Reusable(Unpicklable, Generic[HeldT]):
     def __repr__(self) -> str:
         return f"<{' and '.join(one.name for one in self._terms.templates)}, to be entered>"
 
-    def _block_of(self, task: object, frame: FrameType | None) -> Block[HeldT] | None:
+    def _block_of(self, task: object, frame: FrameType | None) -> Block[Any] | None:
         """Return the active use of this object that the caller is exiting or releasing, or None if there is none.
 
         A match on the stack frame is preferred to a match on the task, because a generator can enter a block in one
@@ -247,7 +247,7 @@ class Reusable(Unpicklable, Generic[HeldT]):
                 raise AttributeError(f"{type(self).__name__!r} object has no attribute {attribute!r}")
             return self._of_holder(attribute)
 
-    def _end_async_block(self, block: Block[HeldT], scope: BlockScope, error: BaseException | None) -> Awaitable[bool]:
+    def _end_async_block(self, block: Block[Any], scope: BlockScope, error: BaseException | None) -> Awaitable[bool]:
         scope.require_own_task(block.held)
         del self._blocks[block]
         return scope.end_block(block.held, error, block.release)
@@ -266,7 +266,7 @@ class Reusable(Unpicklable, Generic[HeldT]):
         )
 
 
-class LockContext(Reusable[HeldOnLoop], AbstractAsyncContextManager[OwnershipT]):
+class LockContext(Reusable, AbstractAsyncContextManager[OwnershipT], Generic[OwnershipT]):
     """The async context manager that holds a lock or a leadership while its block runs.
 
     Entering raises `LockTaken` or `LockUnreachable` after `wait` seconds, and `SessionLost` if the session is lost.
@@ -305,11 +305,13 @@ class ClientLockContext(LockContext[Lock], EnteredAsync):
     usage = "async with client.lock(…) as lock:"
 
 
-class AcquirableLock(Reusable[HeldByThread], AbstractContextManager[BlockingOwnershipT]):
+class AcquirableLock(Reusable, AbstractContextManager[BlockingOwnershipT], Generic[BlockingOwnershipT]):
     """Holds a lock or a leadership while the block runs, or from `acquire` to `release`."""
 
     # `AcquirableLock` is a class and not a `@contextmanager` generator, because Ctrl-C could arrive after the generator
     # has yielded but before the `with` body begins, and then nothing would release the lock.
+
+    _blocks: dict[Block[HeldByThread], None]
 
     def __init__(
         self,

@@ -1,7 +1,4 @@
-"""The registration of the blocking client, whose keeper runs on the client's thread.
-
-It has a file of its own, so that an async program does not load the blocking client.
-"""
+"""The registration of the blocking client, whose keeper runs on the client's thread."""
 
 from __future__ import annotations
 
@@ -30,7 +27,7 @@ if TYPE_CHECKING:
     from coord.client.sync.portal import Portal
 
 
-class BlockingRegistration(RegistrationState, Bridged[Keeper], AbstractContextManager["BlockingRegistration"]):
+class BlockingRegistration(RegistrationState, Bridged[Any], AbstractContextManager["BlockingRegistration"]):
     """An instance that is registered while the block runs; made by `BlockingSession.register`.
 
         with session.register("api", "10.0.0.5:80", check="tcp://10.0.0.5:80") as registration:

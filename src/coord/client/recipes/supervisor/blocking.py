@@ -17,8 +17,8 @@ from typing import Any, Final
 
 from coord.client.arguments import checked
 from coord.client.log import LOG
-from coord.client.recipes.blocking_work import BlockingRun
 from coord.client.recipes.bridge import run_to_end, settle
+from coord.client.recipes.jobs.run import BlockingRun
 from coord.client.recipes.lock.acquisition import pool_of
 from coord.client.recipes.lock.held import Held, HeldByThread
 from coord.client.recipes.lock.lock import BlockingOwned, Owned
