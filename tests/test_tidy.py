@@ -437,8 +437,12 @@ def test_a_client_on_trio_loads_no_asyncio() -> None:
 
 @pytest.mark.slow
 def test_an_async_client_loads_no_event_loop_for_threads() -> None:
-    """The blocking client's driver and bridge would add a tenth to the start of an async program."""
-    assert not loaded_by("import coord.client.client") & {"coord.client.sync.portal", "concurrent.futures"}
+    """The blocking client's driver and its loop would add a tenth to the start of an async program.
+
+    The recipes have both faces in one file, so they may name those only for type checkers. `connect` loads all recipes.
+    """
+    of_threads = {"coord.client.sync.driver", "coord.client.sync.portal", "coord.loops.on_threads"}
+    assert not loaded_by("import coord; coord.connect()") & of_threads
 
 
 def test_a_script_that_only_puts_and_gets_loads_no_recipes() -> None:

@@ -242,8 +242,8 @@ MUTANTS: Final = (
         "S26",
         (
             "coord.client.recipes.lease.keys",
-            "await run(self._driver, remove_keys(users), timeout_s or self._driver.cleanup_timeout_s, when_sent)",
-            "self._nursery.start_soon(self._retry_delete, users[0])",
+            "await run(self._driver, remove_keys(reservers), timeout_s or self._driver.cleanup_timeout_s, when_sent)",
+            "self._nursery.start_soon(self._retry_delete, reservers[0])",
         ),
         setting="a_wait_that_times_out_leaves_no_key",
         seeds_max=5,
@@ -253,7 +253,7 @@ MUTANTS: Final = (
         "S26",
         (
             "coord.client.recipes.lease.keys",
-            "await run(self._driver, remove_keys(users), timeout_s or self._driver.cleanup_timeout_s, when_sent)",
+            "await run(self._driver, remove_keys(reservers), timeout_s or self._driver.cleanup_timeout_s, when_sent)",
             "pass",
         ),
         setting="owners",

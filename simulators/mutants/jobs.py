@@ -54,8 +54,8 @@ MUTANTS: Final = (
         "free a partition before its work has ended",
         "still works on it",
         "partitions",
-        "owned.pop(one)._ask_to_stop(MOVED)",
-        "owned[one]._ask_to_stop(MOVED); await run(driver, worker.give_up(owned.pop(one)))",
+        "owned.pop(one).ask_to_stop(MOVED)",
+        "owned[one].ask_to_stop(MOVED); await run(driver, worker.give_up(owned.pop(one).contender))",
     ),
     _mutant(
         "keep more partitions than the share",
