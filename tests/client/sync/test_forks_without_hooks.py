@@ -101,7 +101,7 @@ def test_siblings_draw_different_leases(state, expression):
         "client.close() is None",
         "not registration.is_registered",
         "view.pick().address == 'a:1' and not view.is_stale",
-        "settings.changed(settings._current, timeout=5).rate == 7",
+        "settings.changed(settings._loader.current, timeout=5).rate == 7",
         "watch.next(5).events[0].kv.value == b'7'",
         "not watch.is_live",
         "client.get('nothing') is None",
