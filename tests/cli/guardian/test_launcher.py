@@ -37,7 +37,7 @@ def test_a_command_that_starts_during_a_signal_does_not_outlive_the_lock(
     deadline = LeaseDeadline(boot_time, LeaseId(7))
     deadline.acknowledged(boot_time(), TTL_S)
     lock: Any = SimpleNamespace(key=b"a/7", fence=9, lost=threading.Event())
-    session: Any = SimpleNamespace(lease_deadline=deadline)
+    session: Any = SimpleNamespace(_holder=SimpleNamespace(lease_deadline=deadline))
     with interruptible(), pytest.raises(CommandError) as failure:
         run_guarded(["sleep", "30"], session, lock, awaits_leftovers=True)
     lock.lost.set()
