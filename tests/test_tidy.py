@@ -226,7 +226,7 @@ FROZEN_TEXTS = ("new leases, users, roles and rights",)
 
 CLASSIFIERS = {
     "client.core.retry.is_at_limit": "one of the refusals for too many requests",
-    "client.recipes.locks.lease.deadline._is_session_of_other_user": "one of the refusals of a permission",
+    "client.recipes.lease.deadline._is_session_of_other_user": "one of the refusals of a permission",
     "errors.kind_of": "the errors of coord and etcd",
     "etcd.status._text_of": "coord's errors, for the clients of etcd",
     "node.snapshots.receiver.rejection_of": "the refusal of a snapshot",
@@ -440,8 +440,12 @@ def test_a_client_on_trio_loads_no_asyncio() -> None:
 
 @pytest.mark.slow
 def test_an_async_client_loads_no_event_loop_for_threads() -> None:
-    """The blocking client's driver and bridge would add a tenth to the start of an async program."""
-    assert not loaded_by("import coord.client.client") & {"coord.client.sync.portal", "concurrent.futures"}
+    """The blocking client's driver and its loop would add a tenth to the start of an async program.
+
+    The recipes have both faces in one file, so they may name those only for type checkers. `connect` loads all recipes.
+    """
+    of_threads = {"coord.client.sync.driver", "coord.client.sync.portal", "coord.loops.on_threads"}
+    assert not loaded_by("import coord; coord.connect()") & of_threads
 
 
 def test_a_script_that_only_puts_and_gets_loads_no_recipes() -> None:
@@ -520,13 +524,15 @@ def test_only_a_held_lock_writes_its_own_fields() -> None:
                 yield from [node.value] if isinstance(node.value, ast.Attribute) else []
 
     of_held = {node.attr for kind in kinds.values() if is_held(kind) for node in written(ast.walk(kind))}
-    assert {"_why_lost", "_entered", "_is_overdue"} <= of_held
+    assert {"why_lost", "entered", "is_overdue"} <= of_held
     wrong = [
         f"{module.at(node)}: {ast.unparse(node)}"
         for module in MODULES
         if module.package in {"client", "cli", *BEHIND_COMMANDS}
         for node in written(module.nodes)
-        if node.attr in of_held and re.match("_[a-z]", node.attr) and ast.unparse(node.value) != "self"
+        if node.attr in of_held and (owner := ast.unparse(node.value)) != "self"
+        # Other classes have a `why_lost` too, so a public field counts only under the usual names of a lock.
+        if re.match("_[a-z]", node.attr) or re.search(r"(held|inner|outer|twin|partition)(\(.*\))?$", owner)
     ]
     assert not wrong, "\n".join(wrong)
 

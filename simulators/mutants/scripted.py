@@ -86,18 +86,18 @@ MUTANTS: Final = (
         "keep the lock of a dropped generator",
         "S26",
         _ASYNCIO + "test_a_generator_that_ends_in_another_task_releases_its_lock_and_does_not_cancel_the_first_task",
-        ("coord.client.recipes.locks.lock.block_scope", "if not is_in_async_generator():", "if True:"),
+        ("coord.client.recipes.lock.held", "if not is_in_async_generator():", "if True:"),
     ),
     _mutant(
         "start on a partition that only the watch has reported",
         "S20",
-        "tests/client/recipes/workers/partitions/test_worker.py::test_work_starts_only_if_a_read_confirms_what_the_copy_says",
-        ("coord.client.recipes.workers.partitions.steps", " for one in gained if one in own}", " for one in gained}"),
+        "tests/client/recipes/partitions/test_worker.py::test_work_starts_only_if_a_read_confirms_what_the_copy_says",
+        ("coord.client.recipes.partitions", " for one in gained if one in own}", " for one in gained}"),
     ),
     _mutant(
         "keep sessions across a restore",
         "S38",
-        "tests/client/recipes/locks/lease/test_keepalive.py::test_a_restore_ends_sessions_and_cancels_their_locks",
+        "tests/client/recipes/lease/test_keepalive.py::test_a_restore_ends_sessions_and_cancels_their_locks",
         ("coord.client.core.client_core", '        self.on_restored("the cluster was restored from a backup")\n', ""),
     ),
     _mutant(

@@ -33,7 +33,7 @@ MUTANTS: Final = (
         "None and self.job.at_most_once",
         "None and False",
     ),
-    _mutant("delete an item after an error", "is lost", "workers.queue.claim", "if error is None:", "if True:"),
+    _mutant("delete an item after an error", "is lost", "queue.claim", "if error is None:", "if True:"),
     Mutant(
         "claim an item that has an owner",
         "recipes",
@@ -43,8 +43,8 @@ MUTANTS: Final = (
                 "for kv in owners.kvs if kv.lease}\n    found",
                 "for kv in ()}\n    found",
             ),
-            Patch("coord.client.recipes.workers.queue.head", " or prefix + item.owner in owned", ""),
-            Patch("coord.client.recipes.workers.queue.claim", ", create_revision(prefix + item.owner) == 0]", "]"),
+            Patch("coord.client.recipes.queue.head", " or prefix + item.owner in owned", ""),
+            Patch("coord.client.recipes.queue.claim", ", create_revision(prefix + item.owner) == 0]", "]"),
         ),
         12,
         1,
@@ -53,14 +53,14 @@ MUTANTS: Final = (
     _mutant(
         "free a partition before its work has ended",
         "still works on it",
-        "workers.partitions.aio",
-        "owned.pop(one)._ask_to_stop(MOVED)",
-        "owned[one]._ask_to_stop(MOVED); await run(driver, worker.give_up(owned.pop(one)))",
+        "partitions",
+        "owned.pop(one).ask_to_stop(MOVED)",
+        "owned[one].ask_to_stop(MOVED); await run(driver, worker.give_up(owned.pop(one).contender))",
     ),
     _mutant(
         "keep more partitions than the share",
         "the shares are",
-        "workers.partitions.steps",
+        "partitions",
         "[: share.counts[self.lease_deadline.lease]]",
         "",
     ),
@@ -75,7 +75,7 @@ MUTANTS: Final = (
     _mutant(
         "time a delay by the host's own clock",
         "before its delay was over",
-        "workers.queue.state",
+        "queue.memory",
         ".now_ms / 1000",
         ".now_ms and self.unix_time()",
         "S50",
@@ -83,7 +83,7 @@ MUTANTS: Final = (
     _mutant(
         "take a copy without a lease for an owner",
         "the shares are",
-        "workers.partitions.steps",
+        "partitions",
         "for kv in owners if kv.lease}",
         "for kv in owners}",
         "S51",
@@ -94,7 +94,7 @@ MUTANTS: Final = (
         "S51",
         (
             Patch(
-                "coord.client.recipes.workers.queue.head",
+                "coord.client.recipes.queue.head",
                 "self.record.first_id.encode()",
                 "b'%x' % self.kv.mod_revision",
             ),

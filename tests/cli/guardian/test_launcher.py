@@ -18,7 +18,7 @@ from coord.cli.guarded_command import Stopped, run_guarded
 from coord.cli.guardian import launcher, process
 from coord.cli.signals import interruptible
 from coord.client.clock import boot_time
-from coord.client.recipes.locks.lease.deadline import LeaseDeadline
+from coord.client.recipes.lease.deadline import LeaseDeadline
 from coord.command_base.errors import CommandError
 from coord.types import LeaseId
 
@@ -39,7 +39,7 @@ def test_a_command_that_starts_during_a_signal_does_not_outlive_the_lock(
     deadline = LeaseDeadline(boot_time, LeaseId(7))
     deadline.acknowledged(boot_time(), TTL_S)
     lock: Any = SimpleNamespace(key=b"a/7", fence=9, lost=threading.Event())
-    session: Any = SimpleNamespace(lease_deadline=deadline)
+    session: Any = SimpleNamespace(_holder=SimpleNamespace(lease_deadline=deadline))
     with interruptible(), pytest.raises(CommandError) as failure:
         run_guarded(["sleep", "30"], session, lock, awaits_leftovers=True)
     lock.lost.set()
@@ -58,9 +58,9 @@ def test_only_a_signal_to_stop_that_reaches_the_command_counts(name: str, stop_s
 
 
 def a_session() -> Any:
-    session = SimpleNamespace(lease_deadline=LeaseDeadline(boot_time, LeaseId(7)))
-    session.lease_deadline.acknowledged(boot_time(), TTL_S)
-    return session
+    holder = SimpleNamespace(lease_deadline=LeaseDeadline(boot_time, LeaseId(7)))
+    holder.lease_deadline.acknowledged(boot_time(), TTL_S)
+    return SimpleNamespace(_holder=holder)
 
 
 def run_with_leftover(script: str, *, awaits: bool = True) -> launcher.CommandExit:

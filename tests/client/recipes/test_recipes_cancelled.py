@@ -8,9 +8,9 @@ import pytest
 import trio
 
 from coord.client.client import Client
-from coord.client.recipes.session.aio import Session
+from coord.client.recipes.session import Session
 from tests.client.recipes.async_rig import run_scenario
-from tests.client.recipes.locks.lock.test_locks_cancelled import assert_clean
+from tests.client.recipes.lock.test_locks_cancelled import assert_clean
 from tests.client.recipes.machine_node import MachineNode
 from tests.client.test_cancelling import cancelled_at
 from tests.client.trio_fakes import Network, run_until_idle
@@ -102,8 +102,8 @@ def test_cancelling_at_every_await(use: Use) -> None:
                 if use is not barrier or has_ended:
                     assert node.rig.keys() == []
                 assert_clean(node, client, 1, tasks, 0)
-                assert not session._claims
-                assert session.dependents == {}
+                assert not session._holder.keys.reservations
+                assert session._holder.dependents == {}
                 if has_ended:
                     assert step >= 2
                     return

@@ -11,9 +11,11 @@ from coord import ConnectionFailed, LockTaken, LockTimeout, LockUnreachable
 from coord.client.recipes.cache.range_cache import RangeCache
 from coord.client.recipes.waiting import no_endpoint_reached
 from simulators.nodes.scenarios.safety import play
+from coord.client.recipes.runner import no_endpoint_reached
+from simulators.nodes.scenarios import play
 from tests.client.recipes.blocking_rig import a_client, served, wait_until
-from tests.client.recipes.locks.lock.test_timeouts import failure_of
-from tests.client.recipes.locks.session_pool.test_client_locks import hold
+from tests.client.recipes.lock.test_client_locks import hold
+from tests.client.recipes.lock.test_timeouts import failure_of
 
 
 async def nothing(run):
@@ -172,7 +174,7 @@ def test_get_asks_although_another_thread_has_the_turn(client):
     queue = client.queue("q")
     queue.put(b"a")
     taken = []
-    with queue._get_lock:
+    with queue._get_lock.current:
         thread = threading.Thread(target=lambda: taken.append(queue.get(0.01)))
         thread.start()
         thread.join()
@@ -202,7 +204,7 @@ def test_a_silent_node_is_an_outage(listener, wait):
 
 @waits
 def test_the_last_try_gives_up_early_if_every_endpoint_refuses(wait, monkeypatch):
-    monkeypatch.setattr("coord.client.recipes.waiting.REFUSED_S", 0.05)
+    monkeypatch.setattr("coord.client.recipes.runner.REFUSED_S", 0.05)
     with served() as (_, listener):
         client = a_client(listener, timeout=60)
     began = time.monotonic()

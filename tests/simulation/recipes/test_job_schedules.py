@@ -14,7 +14,7 @@ import pytest
 import trio
 
 from coord.client.recipes.jobs import caller
-from coord.client.recipes.runner.aio import run
+from coord.client.recipes.runner import run
 from coord.client.work_keys.job_status import status_of
 from coord.errors import RunFailed
 from simulators.nodes.scenarios.safety import play

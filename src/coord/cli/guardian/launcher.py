@@ -20,8 +20,8 @@ from typing import IO, Final, Self
 from attrs import frozen
 
 from coord.cli.guardian import process
-from coord.client.recipes.locks.lease.deadline import LeaseDeadline, safety_margin_s
-from coord.client.recipes.locks.lock.sync import BlockingOwnership
+from coord.client.recipes.lease.deadline import LeaseDeadline, safety_margin_s
+from coord.client.recipes.lock.lock import BlockingOwnership
 from coord.command_base.errors import CommandError
 from coord.system.signal_wakeup import WAKE_SIGNAL
 from coord.text.quoting import quote

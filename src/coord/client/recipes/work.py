@@ -1,7 +1,7 @@
 """A lock that records the outcome of its block when it is released. Queue claims and job runs build on it.
 
 `Work` is the contender, which also writes the success or the failure, and does no I/O. `WorkContext` tells it how the
-block ended, as `blocking_work.py` does for threads.
+block ended, as `BlockingWorkContext` does for threads.
 """
 
 from __future__ import annotations
@@ -13,18 +13,20 @@ from typing import Any, Self, cast
 from attrs import define, evolve, field
 
 from coord.client import op, requests
+from coord.client.clock import ends_at
 from coord.client.fence import KeyFence
-from coord.client.recipes.locks.lease.deadline import LeaseDeadline, call_until_lost
-from coord.client.recipes.locks.lock.aio import Lock, LockContext
-from coord.client.recipes.locks.lock.ownership import OwnershipT
-from coord.client.recipes.locks.lock.state import Block, Held
-from coord.client.recipes.locks.lock.steps import Contender
-from coord.client.recipes.runner.aio import run
+from coord.client.recipes.bridge import run_steps, watched_exit
+from coord.client.recipes.lease.deadline import LeaseDeadline, call_until_lost
+from coord.client.recipes.lock.contender import Contender
+from coord.client.recipes.lock.held import Held, HeldOnLoop
+from coord.client.recipes.lock.lock import AcquirableLock, Block, BlockingOwnershipT, LockContext, OwnershipT
+from coord.client.recipes.runner import run
 from coord.client.requests import Request
 from coord.client.responses import TxnResponse
-from coord.client.steps import Steps, call
+from coord.client.steps import Steps, StepsTimeout, call
+from coord.client.sync import threads
 from coord.client.txn import Operation
-from coord.errors import FenceLost
+from coord.errors import CoordError, FenceLost
 from coord.loops.current import weak_task
 
 
@@ -90,45 +92,49 @@ def end_work(block: Block[Any] | None, error: BaseException | None) -> Work | No
     because describing an exception runs the program's code.
     """
     held: Held | None = None if block is None else block.held
-    if held is None or held.is_lost:
+    if held is None or held.is_over:
         return None
-    held._leave_block(error)  # recording the outcome deletes the key of an item
-    work = cast("Work", held._contender)
+    held.leave_block(error)  # recording the outcome deletes the key of an item
+    work = cast("Work", held.contender)
     work.note_outcome(error)
     return work
 
 
-class HeldWork(Lock):
+class HeldWork(HeldOnLoop):
     """A claimed queue item or a job run. If it exceeds its time limit, it counts as lost, and as a failed attempt."""
 
     _limit: tuple[float, float] | None = None
     """The time limit as (deadline on the event loop's clock, allowed seconds), or None if there is no limit."""
-    _is_overdue = False
+    is_overdue = False
     """True once a supervisor has seen the work exceed its time limit, even if it was already lost for another
     reason."""
-    _has_finished = False
+    has_finished = False
     """True if the work itself has finished and only cleanup remains, to which the time limit does not apply."""
 
     @property
-    def _is_over(self) -> bool:
+    def is_over(self) -> bool:
+        """True once the work is lost, released, or past its time limit."""
         # Check the time limit on every access. Work that has blocked the event loop could otherwise still write with
         # its fence, before the timer task gets to run.
-        limit = None if self._has_finished else self._limit
-        if not super()._is_over and limit and self._session.driver.now() >= limit[0]:
+        limit = None if self.has_finished else self._limit
+        if not super().is_over and limit and self.session.driver.now() >= limit[0]:
             error = TimeLimitExceeded(limit[1])
-            cast("Work", self._contender).note_outcome(error)
-            self._why_lost = str(error)
-        return bool(self._why_lost)
+            cast("Work", self.contender).note_outcome(error)
+            self.why_lost = str(error)
+        return bool(self.why_lost)
 
-    def _set_limit(self, limit: tuple[float, float] | None) -> None:
+    def set_limit(self, limit: tuple[float, float] | None) -> None:
+        """Set the time limit, or remove it."""
         self._limit = limit
 
-    def _mark_overdue(self) -> None:
-        self._is_overdue = True
+    def mark_overdue(self) -> None:
+        """End the work, because it has exceeded its time limit."""
+        self.is_overdue = True
         self.end("the work exceeded its time limit")
 
-    def _mark_finished(self) -> None:
-        self._has_finished = True
+    def mark_finished(self) -> None:
+        """Stop the time limit, because only cleanup remains."""
+        self.has_finished = True
 
 
 class WorkContext(LockContext[OwnershipT]):
@@ -150,3 +156,42 @@ class WorkContext(LockContext[OwnershipT]):
             await super().__aexit__(type(raised), raised, raised.__traceback__)
             raise
         return await super().__aexit__(kind, error, trace)
+
+
+class BlockingWorkContext(AcquirableLock[BlockingOwnershipT]):
+    """Holds a queue item or a job run during a `with` block, and records the block's outcome."""
+
+    @watched_exit
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        try:
+            self._record(error)
+        except BaseException as raised:
+            super().__exit__(type(raised), raised, raised.__traceback__)
+            raise
+        super().__exit__(kind, error, trace)
+
+    def acquire(self) -> BlockingOwnershipT:
+        """Raise `TypeError`. Work needs a `with` block, because only its exit shows whether the work succeeded."""
+        raise TypeError(
+            f"acquire() cannot be used for {self._terms.templates[0].name}: use a `with` block, which records the "
+            "outcome when it exits"
+        )
+
+    async def __aenter__(self) -> BlockingOwnershipT:
+        """Raise `TypeError`, because the inherited `__aexit__` would not record the outcome of the work."""
+        raise TypeError(
+            f"`async with` cannot be used for {self._terms.templates[0].name} with the blocking client: use a plain "
+            "`with` block, or the async client from coord.connect"
+        )
+
+    def _record(self, error: BaseException | None) -> None:
+        driver = self._driver
+        if (work := end_work(self._block_of(threads.current_task(), None), error)) is None:
+            return
+        if error is None:
+            run_steps(driver, work.record())
+        elif isinstance(error, Exception):
+            with suppress(CoordError, StepsTimeout):
+                run_steps(driver, work.record(), ends_at(driver.timeout))

@@ -19,8 +19,11 @@ from coord.cli.stdio import show_message
 from coord.cli.waiting import holding
 from coord.client.recipes.blocking_work import BlockingRun, BlockingWorkContext
 from coord.client.recipes.jobs.caller import AlreadyDone, Caller, caller_of, class_name, job_of
+from coord.client.recipes.jobs.caller import AlreadyDone, caller_of, class_name, job_of
 from coord.client.recipes.jobs.periods import Every
-from coord.client.recipes.session.sync import BlockingSession
+from coord.client.recipes.jobs.run import BlockingRun
+from coord.client.recipes.lock.lock import AcquirableLock
+from coord.client.recipes.session import BlockingSession
 from coord.client.recipes.work import TimeLimitExceeded, Work
 from coord.command_base.errors import CommandError, bad_arguments
 
@@ -53,8 +56,8 @@ def _once(line: Parsed, settings: Settings) -> None:
         raise bad_arguments("--time-limit must be longer than 0s: leave it out for no limit", f"coord once {_USAGE}")
     check_executable(command)
 
-    def begin(session: BlockingSession, left_s: float | None) -> BlockingWorkContext[BlockingRun]:
-        return BlockingWorkContext(session, BlockingRun, caller_of(session.lease_deadline, job, _describe), left_s)
+    def begin(session: BlockingSession, left_s: float | None) -> AcquirableLock[BlockingRun]:
+        return session._work_context(BlockingRun, caller_of(session._holder.lease_deadline, job, _describe), left_s)
 
     # The `signals` stack keeps the signal forwarding in place until the client has closed. Otherwise a signal just
     # after the command's exit could prevent its success from being recorded.
@@ -68,7 +71,7 @@ def _once(line: Parsed, settings: Settings) -> None:
                     )
                 except GuardianFailed:
                     # The command has not run, so the next caller may run it, even with `--at-most-once`.
-                    cast("Caller", run._contender).withdraw()
+                    cast("Caller", run._held.contender).withdraw()
                     raise
                 if ended.stop_signal:
                     raise Stopped("the command", ended.stop_signal)
@@ -94,8 +97,8 @@ def _time_limit(run: BlockingRun, limit_s: float | None) -> Iterator[Callable[[]
 
     def end() -> None:
         passed.set()
-        cast("Work", run._contender).note_outcome(error)
-        run.end(str(error))
+        cast("Work", run._held.contender).note_outcome(error)
+        run._held.end(str(error))
 
     timer = threading.Timer(min(limit_s, threading.TIMEOUT_MAX), end)
     timer.start()

@@ -17,7 +17,7 @@ from coord.cli.signals import TTL, Interrupted, interrupted_waiting, interruptib
 from coord.cli.stdio import show, show_message
 from coord.cli.waiting import holding
 from coord.client.recipes.registration.blocking import BlockingRegistration
-from coord.client.recipes.session.sync import BlockingSession
+from coord.client.recipes.session import BlockingSession
 from coord.command_base.errors import bad_arguments
 from coord.text.quoting import quote
 

@@ -29,7 +29,7 @@ from coord.client.recipes.jobs.periods import Cron, Schedule, firing_at, schedul
 from coord.client.recipes.jobs.run import Completion
 from coord.client.recipes.jobs.versions import ON_TIME_S, Versions
 from coord.client.recipes.jobs.zones import Zone, have_same_offsets, host_zone, zone_of
-from coord.client.recipes.locks.lease.deadline import LeaseDeadline
+from coord.client.recipes.lease.deadline import LeaseDeadline
 from coord.client.recipes.outages import WAIT_LOG
 from coord.client.recipes.work import Work
 from coord.client.requests import Request

@@ -5,6 +5,7 @@ If it did, `record_late` in `caller.py` can still record the success, so that th
 
 from __future__ import annotations
 
+import threading
 from collections.abc import Iterator
 from itertools import count
 from typing import Protocol, cast
@@ -12,7 +13,7 @@ from typing import Protocol, cast
 from attrs import define, field
 
 from coord.client.header import Header
-from coord.client.recipes.locks.lock.state import Held
+from coord.client.recipes.lock.lock import BlockingLock, Lock, Owned
 from coord.client.recipes.work import HeldWork
 
 
@@ -57,7 +58,7 @@ class _Caller(Protocol):
     def withdraw(self) -> None: ...
 
 
-class HeldRun(Held):
+class OwnedRun(Owned):
     """A job run that records whether its work has seen that the lock is lost.
 
     Work that has seen the loss may return early, so its return cannot be taken for a success.
@@ -66,11 +67,11 @@ class HeldRun(Held):
     @property
     def id(self) -> str:
         """The id that the caller gave for this run, or for a periodic job the start of the period, as text."""
-        return self._contender.value.decode()
+        return self._held.contender.value.decode()
 
     @property
     def _completion(self) -> Completion:
-        return cast("_Caller", self._contender).completion
+        return cast("_Caller", self._held.contender).completion
 
     @property
     def is_lost(self) -> bool:
@@ -89,15 +90,27 @@ class HeldRun(Held):
         self._completion.is_doubtful = True
         return super().export()
 
-    def _note_return(self) -> None:
-        self._completion.note_return(is_lost=self._is_over)
 
-
-class Run(HeldRun, HeldWork):
+class Run(OwnedRun, Lock):
     """A run of a job; `Session.once` gives it to the work.
 
     It fences the writes of the work, unless the job is at-most-once. Pass it to other writes as `fence=run`.
     """
+
+    _held: HeldWork
+
+
+class BlockingRun(OwnedRun, BlockingLock):
+    """A run of a job; `BlockingSession.once` gives it to the work.
+
+    It fences the writes of the work, unless the job is at-most-once. Pass it to other writes as `fence=run`.
+    """
+
+    @property
+    def lost(self) -> threading.Event:
+        """An event that is set once the run's lock is lost. Threads can wait for it."""
+        self._completion.watches_loss = True
+        return super().lost
 
 
 async def withdraw_if_cancelled(run: Run) -> None:
@@ -107,7 +120,7 @@ async def withdraw_if_cancelled(run: Run) -> None:
     work never began.
     """
     try:
-        await run._loop.checkpoint_if_cancelled()
+        await run._held.session.driver.loop.checkpoint_if_cancelled()
     except BaseException:
-        cast("_Caller", run._contender).withdraw()
+        cast("_Caller", run._held.contender).withdraw()
         raise

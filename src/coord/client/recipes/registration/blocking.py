@@ -1,7 +1,4 @@
-"""The registration of the blocking client, whose keeper runs on the client's thread.
-
-It has a file of its own, so that an async program does not load the blocking client.
-"""
+"""The registration of the blocking client, whose keeper runs on the client's thread."""
 
 from __future__ import annotations
 
@@ -9,7 +6,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from concurrent.futures import Future
 from contextlib import AbstractContextManager
 from functools import partial, wraps
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from attrs import evolve
 
@@ -17,18 +14,20 @@ from coord.client import requests
 from coord.client.arguments import checked
 from coord.client.clock import ends_at
 from coord.client.driver import Driver
-from coord.client.recipes.locks.lease.sync import BlockingLeaseHolder
+from coord.client.recipes.bridge import Bridged, Entered, result_of, start_thread
+from coord.client.recipes.lease.holder import BlockingLeaseHolder
 from coord.client.recipes.registration.checks import HUNG, HUNG_RUNS_MAX, CheckSchedule, Health
 from coord.client.recipes.registration.registrar import Registrar
 from coord.client.recipes.registration.registration import Keeper, RegistrationState
-from coord.client.recipes.runner.bridge import Bridged, Entered, result_of, start_thread
 from coord.client.sync import threads
-from coord.client.sync.portal import Portal
 from coord.errors import ClientClosed
 from coord.system import forks
 
+if TYPE_CHECKING:
+    from coord.client.sync.portal import Portal
 
-class BlockingRegistration(RegistrationState, Bridged[Keeper], AbstractContextManager["BlockingRegistration"]):
+
+class BlockingRegistration(RegistrationState, Bridged[Any], AbstractContextManager["BlockingRegistration"]):
     """An instance that is registered while the block runs; made by `BlockingSession.register`.
 
         with session.register("api", "10.0.0.5:80", check="tcp://10.0.0.5:80") as registration:
@@ -60,7 +59,7 @@ class BlockingRegistration(RegistrationState, Bridged[Keeper], AbstractContextMa
         schedule = self._schedule
         if schedule is not None and callable(check := schedule.check):
             schedule = evolve(schedule, check=wraps(check)(lambda: self._check_in_thread(check)))
-        return Keeper(self._session._holder_on(portal), self._registrar, self._health, schedule, task)
+        return Keeper(self._session.holder_on(portal), self._registrar, self._health, schedule, task)
 
     async def _check_in_thread(self, check: Callable[[], object]) -> object:
         """Run a check function in a new thread, and return its result.

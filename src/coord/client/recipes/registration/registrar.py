@@ -8,7 +8,7 @@ from typing import Any, ClassVar
 from attrs import define, field, frozen
 
 from coord.client import requests
-from coord.client.recipes.locks.lease.claims import remove_key
+from coord.client.recipes.lease.keys import remove_key
 from coord.client.recipes.registration.instances import instance_key
 from coord.client.steps import Steps, call
 from coord.client.txn import Key, key_bytes

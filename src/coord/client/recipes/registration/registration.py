@@ -11,12 +11,12 @@ from typing import Any
 from coord.client.arguments import checked
 from coord.client.core.retry import is_outage
 from coord.client.misuse import refuse_truth
-from coord.client.recipes.locks.lease.aio import LeaseHolder
+from coord.client.recipes.lease.holder import LeaseHolder
 from coord.client.recipes.outages import PAUSE_S
 from coord.client.recipes.registration.checks import CheckSchedule, Health, watch_health
 from coord.client.recipes.registration.instances import Instance, instance_key
 from coord.client.recipes.registration.registrar import InstanceKey, Registrar
-from coord.client.recipes.runner.aio import run
+from coord.client.recipes.runner import run
 from coord.errors import ClientClosed, CoordError, NotFound
 from coord.types import LeaseId
 
@@ -59,7 +59,7 @@ class Keeper:
         session.lease_deadline.check()
         lease = session.lease_deadline.lease
         reserved = InstanceKey(instance_key(registrar.service, lease), lease, registrar.title)
-        await session.claim(reserved, reserved, task=self._thread)
+        await session.keys.reserve(reserved, reserved, task=self._thread)
         self._reset(reserved)
         try:
             self._move_to(session)
@@ -75,18 +75,18 @@ class Keeper:
             session.nursery.start_soon(self._run)
         except BaseException:
             self._move_to(None)
-            await session.leave(reserved)
+            await session.keys.delete(reserved)
             raise
         self.is_entered = True
         return self
 
     def _move_to(self, session: LeaseHolder | None) -> None:
         if self._current is not None:
-            self._current._report_if_lost()
-            del self._current._registrars[self._registrar]
+            self._current.keys.report_if_lost()
+            del self._current.keys.registrars[self._registrar]
         self._current = session
         if session is not None:
-            session._registrars[self._registrar] = None
+            session.keys.registrars[self._registrar] = None
         self._registrar.move_to(0 if session is None else session.lease)
 
     def _reset(self, reserved: InstanceKey) -> None:
@@ -108,7 +108,7 @@ class Keeper:
             # This shielded wait is short: at most, the background task has to revoke the lease of a replacement
             # session.
             await self._ended.wait()
-        await self._session.leave(self.reserved)
+        await self._session.keys.delete(self.reserved)
 
     def stop(self) -> None:
         """Cancel the background task, without waiting for it to end."""

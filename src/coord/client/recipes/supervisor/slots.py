@@ -17,8 +17,10 @@ from attrs import define
 from coord.client.core.in_doubt import RefusedInDoubt
 from coord.client.driver import Driver
 from coord.client.log import LOG
+from coord.client.recipes.jobs.run import Run
 from coord.client.recipes.outages import PAUSE_S, raise_unless_transient
-from coord.client.recipes.session.aio import Session
+from coord.client.recipes.queue.item import Item
+from coord.client.recipes.session import Session
 from coord.client.recipes.work import HeldWork, TimeLimitExceeded
 from coord.client.txn import Key, key_bytes
 from coord.errors import ApiError, ConnectionFailed, Kind, PermissionDenied, Unauthenticated
@@ -152,7 +154,7 @@ class Slots:
         if not self._routines:
             raise ValueError("the supervisor has no work: first call its queue(), partitions() or job()")
         self.session = session
-        self.loop = session.driver.loop
+        self.loop = session._holder.driver.loop
         self._opening = self.loop.lock()
         self._stopping = self.loop.event()
         self.timer = Timer(self.loop)
@@ -235,7 +237,7 @@ class Slots:
         the client's profile file was replaced. Return True only in that last case. Repeated warnings are suppressed
         across all of the supervisor's tasks.
         """
-        if (rest := self._refusals.without(self.session.driver, error)) is not None:
+        if (rest := self._refusals.without(self.session._holder.driver, error)) is not None:
             self._outage = raise_unless_transient("the supervisor", rest, self._outage)
         return rest is None
 
@@ -246,7 +248,7 @@ class Slots:
         except Exception as error:
             if not slot.has_failed:
                 self.fail(error)
-        if slot.held is not None and slot.scope.cancelled_caught and not slot.held._has_finished:
+        if slot.held is not None and slot.scope.cancelled_caught and not slot.held.has_finished:
             LOG.warning(
                 "the work on %s did not finish within the shutdown grace period, and is left to another worker",
                 slot.held.name,
@@ -282,7 +284,7 @@ class Slot:
 
     def __init__(self, slots: Slots) -> None:
         self._slots = slots
-        self.driver = slots.session.driver
+        self.driver = slots.session._holder.driver
         self.scope = slots.loop.scope()
         self.held: HeldWork | None = None
         """The queue item or job run that this slot is working on, until its outcome is recorded. It is None while the
@@ -331,22 +333,22 @@ class Slot:
         """
         self.pause_s = min(2 * self.pause_s, _REFUSED_PAUSE_S_MAX) if self._slots.outlast(error) else PAUSE_S
 
-    async def perform(self, work: Handler, durations: Durations, held: HeldWork) -> None:
-        """Run the program's work function on `held`, under its time limit.
+    async def perform(self, work: Handler, durations: Durations, owned: Item | Run) -> None:
+        """Run the program's work function on `owned`, under its time limit.
 
         From here on the slot counts as busy, so a stop gives it the grace period instead of cancelling it at once.
         """
         # A stop may have cancelled this slot just as it obtained the item or run. Then the work must not start.
         await self.driver.loop.checkpoint_if_cancelled()
-        self.held = held
+        self.held = held = owned._held
         self._began_at = self.driver.loop.now()
         try:
             with self._slots.timer.timing(held, durations):
-                await self.driver.loop.finish(work(held))
+                await self.driver.loop.finish(work(owned))
         except BaseException:
             self.has_failed = True
             raise
-        held._note_return()
+        held.note_return()
 
     @property
     def has_overrun(self) -> bool:
@@ -435,18 +437,18 @@ class Timer:
         limit_s = durations.limit_s
         due_at = began_at + (max(LONG_S, 2 * durations.longest_s) if limit_s is None else limit_s)
         if limit_s is not None:
-            held._set_limit((due_at, limit_s))
+            held.set_limit((due_at, limit_s))
         timed = self._timed[held] = _Timed(began_at, limit_s, due_at)
         self._sleep.deadline = min(self._sleep.deadline, due_at)
         try:
             yield
         finally:
             # Check the limit here too, because work that blocks the event loop also keeps the timer task from running.
-            if limit_s is not None and self._loop.now() >= timed.due_at and not held._has_finished:
+            if limit_s is not None and self._loop.now() >= timed.due_at and not held.has_finished:
                 self._end(held, limit_s)
-            held._set_limit(None)
+            held.set_limit(None)
             del self._timed[held]
-        if held._is_overdue and limit_s is not None:
+        if held.is_overdue and limit_s is not None:
             raise TimeLimitExceeded(limit_s)
         durations.longest_s = max(durations.longest_s, self._loop.now() - began_at)
 
@@ -458,7 +460,7 @@ class Timer:
     def _act(self, held: HeldWork, timed: _Timed, now: float, nursery: Nursery) -> None:
         lasted_s = now - timed.began_at
         timed.due_at = now + max(lasted_s, LONG_S)
-        if held._has_finished and not held._is_overdue:
+        if held.has_finished and not held.is_overdue:
             return
         if timed.limit_s is None:
             LOG.warning(
@@ -467,7 +469,7 @@ class Timer:
                 held.name,
                 lasted_s,
             )
-        elif not held._is_overdue:
+        elif not held.is_overdue:
             self._end(held, timed.limit_s)
             timed.due_at = now + WIND_DOWN_S
         else:
@@ -482,10 +484,10 @@ class Timer:
                 # The work is still running after its time limit and the time to wind down. So the timer records the
                 # failure and releases the queue item or the job's lock. Normally the exit of the work's block does
                 # that, but stuck work may never get there.
-                nursery.start_soon(held._session.leave, held._contender)
+                nursery.start_soon(held.session.keys.delete, held.contender)
                 timed.on_stuck()
 
     def _end(self, held: HeldWork, limit_s: float) -> None:
-        if not held._is_overdue:
+        if not held.is_overdue:
             LOG.error("the work on %s has failed: it exceeded its time limit of %g s", held.name, limit_s)
-            held._mark_overdue()
+            held.mark_overdue()

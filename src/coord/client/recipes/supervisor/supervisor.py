@@ -12,14 +12,15 @@ from inspect import isawaitable
 from coord.client.arguments import checked
 from coord.client.log import LOG
 from coord.client.recipes.jobs.run import Run
-from coord.client.recipes.locks.lock.state import Held
-from coord.client.recipes.session.aio import Session
+from coord.client.recipes.lock.held import Held
+from coord.client.recipes.lock.lock import Owned
+from coord.client.recipes.partitions import Partition
+from coord.client.recipes.queue.claim import ATTEMPTS, RETRY_DELAYS_S
+from coord.client.recipes.queue.item import Item
+from coord.client.recipes.session import Session
 from coord.client.recipes.supervisor import routines
 from coord.client.recipes.supervisor.process import as_main_program, ending_child
 from coord.client.recipes.supervisor.slots import Handler, NotRun, Slots
-from coord.client.recipes.workers.partitions.aio import Partition
-from coord.client.recipes.workers.queue.aio import Item
-from coord.client.recipes.workers.queue.claim import ATTEMPTS, RETRY_DELAYS_S
 from coord.client.txn import Key
 from coord.client.work_functions import TAKES_ASYNC, is_undone, require_async, require_one_argument
 from coord.errors import CoordError
@@ -97,7 +98,7 @@ class Supervisor:
         An error that retrying cannot fix, such as `PermissionDenied`, also stops the supervisor, and is then raised. A
         cancellation hands all work over to other processes at once.
         """
-        self._session.driver.require_own_run()
+        self._session._holder.driver.require_own_run()
         await self._slots.run(self._session)
 
     @checked
@@ -116,7 +117,7 @@ class Supervisor:
         A second Ctrl-C ends the grace period. Warnings and errors go to standard error, unless the program has set up
         `logging`.
         """
-        loop = self._session.driver.loop
+        loop = self._session._holder.driver.loop
         # A signal handler can interrupt the event loop at any point, so it only writes to a socket, which wakes a task
         # that calls `stop`.
         reader, writer = socket.socketpair()
@@ -143,9 +144,9 @@ class Supervisor:
         require_one_argument(work)
         require_async(work)
 
-        async def logged(held: Held) -> None:
-            with logging_failure(held, partial(_ends_task, self._session.driver.loop)):
-                result: object = work(held)
+        async def logged(owned: Owned) -> None:
+            with logging_failure(owned._held, partial(_ends_task, self._session._holder.driver.loop)):
+                result: object = work(owned)
                 if isawaitable(result):
                     await result
                     return
@@ -186,6 +187,6 @@ def logging_failure(held: Held, passes: Callable[[BaseException], bool] = lambda
                 f"the work function raised {error!r}: to exit the program, call the supervisor's stop() instead"
             ) from error
     except Exception as error:
-        if not (held._is_over and isinstance(error, CoordError)):
+        if not (held.is_over and isinstance(error, CoordError)):
             LOG.exception("the work on %s has failed", held.name)
         raise

@@ -10,7 +10,7 @@ from coord.cli.commands.monitoring.explain.key_history.answer import Logged, ans
 from coord.cli.commands.monitoring.explain.key_history.search import Found, Search, Subject
 from coord.cli.commands.monitoring.explain.key_history.sentences import Wording
 from coord.client.admin.locks import LeaseStatus, LockRequest, LockStatus
-from coord.client.recipes.runner.aio import run
+from coord.client.recipes.runner import run
 from tests.cli.commands.monitoring.explain.key_history.test_ends import APP, EXPIRY, GO, TOOL, Store
 from tests.cli.commands.monitoring.explain.key_history.test_search import NOT_FOUND, contend, present
 from tests.node.inspect.test_holders import lines, play

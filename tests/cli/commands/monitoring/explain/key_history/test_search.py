@@ -9,7 +9,7 @@ import trio
 from coord import op
 from coord.cli.commands.monitoring.explain.key_history.search import Search, Subject
 from coord.cli.commands.monitoring.explain.key_history.sentences import Wording
-from coord.client.recipes.runner.aio import run
+from coord.client.recipes.runner import run
 from coord.client.work_keys.records import Due
 from coord.errors import PermissionDenied
 from tests.node.inspect.test_holders import lines, play
