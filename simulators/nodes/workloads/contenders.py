@@ -9,10 +9,8 @@ from typing import Any, Final
 import trio
 
 from coord.client.client import Client
-from coord.client.recipes.session.aio import Session
-from coord.errors import ApiError, ConnectionLost, CoordError, LockTimeout, LockUnreachable
 from coord.client.recipes.session import Session
-from coord.errors import ApiError, CoordError, LockTimeout, LockUnreachable
+from coord.errors import ApiError, ConnectionLost, CoordError, LockTimeout, LockUnreachable
 from coord.mvcc.auth.store import ROOT
 from coord.protocol.ops import Op
 from coord.testing.cluster import Cluster

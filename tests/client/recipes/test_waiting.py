@@ -5,14 +5,13 @@ import time
 
 import pytest
 import trio
+from coord.client.recipes.waiting import no_endpoint_reached
 
 import coord
 from coord import ConnectionFailed, LockTaken, LockTimeout, LockUnreachable
 from coord.client.recipes.cache.range_cache import RangeCache
-from coord.client.recipes.waiting import no_endpoint_reached
-from simulators.nodes.scenarios.safety import play
 from coord.client.recipes.runner import no_endpoint_reached
-from simulators.nodes.scenarios import play
+from simulators.nodes.scenarios.safety import play
 from tests.client.recipes.blocking_rig import a_client, served, wait_until
 from tests.client.recipes.lock.test_client_locks import hold
 from tests.client.recipes.lock.test_timeouts import failure_of

@@ -11,8 +11,6 @@ from coord import LockTaken
 from coord.protocol.entries import encode_version
 from coord.protocol.features import NEWEST
 from simulators.nodes.scenarios.safety import play
-from tests.client.recipes.locks.session_pool.test_client_locks import hold
-from simulators.nodes.scenarios import play
 from tests.client.recipes.lock.test_client_locks import hold
 from tests.node.locks.test_waits import OWNED, QUEUED, Member
 

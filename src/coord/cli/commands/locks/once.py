@@ -17,9 +17,7 @@ from coord.cli.guardian.launcher import GuardianFailed, check_executable
 from coord.cli.signals import TTL, Interrupted, interrupted_waiting, interruptible, ttl_of
 from coord.cli.stdio import show_message
 from coord.cli.waiting import holding
-from coord.client.recipes.blocking_work import BlockingRun, BlockingWorkContext
 from coord.client.recipes.jobs.caller import AlreadyDone, Caller, caller_of, class_name, job_of
-from coord.client.recipes.jobs.caller import AlreadyDone, caller_of, class_name, job_of
 from coord.client.recipes.jobs.periods import Every
 from coord.client.recipes.jobs.run import BlockingRun
 from coord.client.recipes.lock.lock import AcquirableLock
