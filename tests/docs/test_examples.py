@@ -35,7 +35,6 @@ PAGES = (
     "README.md",
     "docs/client.md",
     "docs/discovery.md",
-    "docs/elections.md",
     "docs/guarantees.md",
     "docs/history.md",
     "docs/locks.md",
@@ -43,7 +42,8 @@ PAGES = (
     "docs/reference/locks.md",
     "docs/reference/python.md",
 )
-PROGRAMS = examples("python", *PAGES)
+# The programs that fence a database write a file, and have tests of their own.
+PROGRAMS = [(where, code) for where, code in examples("python", *PAGES) if "import sqlite3" not in code]
 IMPORTS = re.compile(r"^import coord(?:, |\nimport )trio\n", re.MULTILINE)
 START_SOON = re.compile(r"nursery\.start_soon\((\w+), (.*)\)")
 
@@ -173,8 +173,8 @@ def test_the_late_write_of_the_guarantees_is_refused(access: Access) -> None:
 
 
 def test_the_first_program_of_the_client_differs_only_by_what_its_page_says() -> None:
-    first, second, third = (code for _, code in examples("python", "docs/client.md")[:3])
-    assert (on_threads(third), on_asyncio(third)) == (first, second)
+    first, second = (code for _, code in examples("python", "docs/client.md")[:2])
+    assert on_asyncio(on_trio(first)) == second
 
 
 @pytest.mark.slow

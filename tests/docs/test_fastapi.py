@@ -1,4 +1,4 @@
-"""The service of the page about FastAPI, run unchanged: two processes of uvicorn beside a real node."""
+"""The manual's service for FastAPI, run unchanged: two processes of uvicorn beside a real node."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from bench.launcher import free_port, until
 from .test_examples import Access, examples
 
 SOON_S = 60.0
-SHOP, EXPORT = (code for _, code in examples("python", "docs/fastapi.md"))
+SHOP, EXPORT = (code for _, code in examples("python", "docs/frameworks.md") if "from fastapi" in code)
 
 
 @contextmanager

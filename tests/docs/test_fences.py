@@ -1,4 +1,4 @@
-"""The programs of docs/fences.md on SQLite and on a real PostgreSQL, and the fences of the example shop."""
+"""The manual's fenced programs on SQLite and on a real PostgreSQL, and the fences of the example shop."""
 
 from __future__ import annotations
 
@@ -21,7 +21,9 @@ from tests.lifecycle.shop import EXAMPLE, Shop
 
 pytestmark = pytest.mark.slow
 
-ONE_ROW, TRANSACTION = (code for _, code in examples("python", "docs/fences.md"))
+ONE_ROW, TRANSACTION = (
+    code for _, code in examples("python", "docs/locks.md", "docs/reference/locks.md") if "import sqlite3" in code
+)
 WORKER = (EXAMPLE / "worker.py").read_text(encoding="utf-8").partition("\nwith coord.connect_sync")[0]
 JOURNALS = ["DELETE", "WAL"]
 LEVELS = ["READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE"]

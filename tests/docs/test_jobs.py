@@ -11,8 +11,39 @@ import pytest
 from tests.docs.test_examples import examples, on_trio, run
 
 pytestmark = pytest.mark.slow
-ONCE, POOL, ASYNC_POOL = (code for _, code in examples("python", "docs/jobs.md"))
-((_, CRONTAB),) = examples("crontab", "docs/jobs.md")
+
+
+def example(language, mark):
+    """Return the one example of the page about workers that contains `mark`."""
+    (code,) = (code for _, code in examples(language, "docs/workers.md") if mark in code)
+    return code
+
+
+ONCE = example("python", "session.once(")
+POOL = example("python", "session.partitions(")
+CRONTAB = example("crontab", "coord once")
+ASYNC_POOL = """
+import asyncio
+
+import coord
+
+SHARDS = [f"shard-{number}" for number in range(8)]
+
+
+async def main() -> None:
+    async with coord.connect() as client, client.session() as session:
+
+        async def work(shard: coord.Partition) -> None:
+            print("working on", shard.name)
+            while True:
+                await client.put(f"progress/{shard.name}", b"...")
+                await asyncio.sleep(1)
+
+        await session.partitions("indexers", SHARDS, work)
+
+
+asyncio.run(main())
+"""
 
 
 def printed_by(code, access):
@@ -22,7 +53,7 @@ def printed_by(code, access):
 
 
 def test_the_first_command_prints_the_date_once_in_a_minute(client_shell):
-    command = examples("sh", "docs/jobs.md")[0][1]
+    command = example("sh", "coord once")
     minute = time.time() // 60
     dates = client_shell.run(command * 2).splitlines()
     assert 1 <= len(dates) <= 1 + time.time() // 60 - minute

@@ -1,4 +1,4 @@
-"""The programs of the manual's page about queues, on a real node."""
+"""The manual's programs for queues, on a real node."""
 
 from __future__ import annotations
 
@@ -8,11 +8,14 @@ from uuid import uuid4
 import pytest
 
 import coord
-from tests.docs.test_examples import all_forms, examples
-from tests.docs.test_jobs import printed_by
+from tests.docs.test_examples import all_forms
+from tests.docs.test_jobs import example, printed_by
 
 pytestmark = pytest.mark.slow
-WORKER, THREADS, PRODUCER, OPERATOR, GETTER = (code for _, code in examples("python", "docs/queues.md"))
+WORKER = example("python", "images.claim(")
+PRODUCER = example("python", "bills.put(")
+OPERATOR = example("python", "images.put_back(")
+GETTER = example("python", "jobs.get(")
 
 
 @pytest.mark.parametrize("code", all_forms(GETTER))
@@ -31,17 +34,13 @@ def test_a_bill_is_queued_once(code, access):
     assert printed_by(code.replace("billed/ann/may", own_key), access) == "True\nFalse\n"
 
 
-def test_a_pool_of_threads_works_on_an_item(access):
-    assert printed_by(THREADS, access) == "b'8.png' 1\n"
-
-
 def test_an_item_that_is_set_aside_is_listed_and_put_back(access, client_shell):
     printed_by(WORKER.replace("claim(session)", "claim(session, attempts=1, wait=0)"), access)
     counts, item, moved = printed_by(OPERATOR, access).splitlines()
     assert counts == "QueueCounts(waiting=0, delayed=0, running=0, set_aside=1, oldest_age_s=None)"
     assert (item[16:], moved) == (" 1 OSError: the disk is busy", "1")
     printed_by(WORKER.replace("claim(session)", "claim(session, attempts=1, wait=0)"), access)
-    ((_, commands),) = examples("sh", "docs/queues.md")
+    commands = example("sh", "coord queues")
     assert re.search(r"\nimages .*the disk is busy", client_shell.run(commands), re.DOTALL)
     assert "set_aside=0" in printed_by(OPERATOR, access)
 

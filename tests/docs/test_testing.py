@@ -30,14 +30,14 @@ def files(pytester: pytest.Pytester, monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.mark.slow
 def test_the_example_tests_pass(pytester: pytest.Pytester) -> None:
     began = time.process_time()
-    pytester.runpytest_inprocess(*OPTIONS, *(f"--ignore={name}" for name in ON_A_REAL_NODE)).assert_outcomes(passed=9)
+    pytester.runpytest_inprocess(*OPTIONS, *(f"--ignore={name}" for name in ON_A_REAL_NODE)).assert_outcomes(passed=7)
     assert time.process_time() - began < CPU_SECONDS_MAX
 
 
 @pytest.mark.slow
 def test_the_example_tests_with_a_real_node_pass(pytester: pytest.Pytester) -> None:
     scope = "asyncio_default_fixture_loop_scope=function"
-    pytester.runpytest_subprocess(*OPTIONS, "-p", "asyncio", "-o", scope, *ON_A_REAL_NODE).assert_outcomes(passed=5)
+    pytester.runpytest_subprocess(*OPTIONS, "-p", "asyncio", "-o", scope, *ON_A_REAL_NODE).assert_outcomes(passed=4)
 
 
 def test_the_example_program_runs() -> None:

@@ -108,6 +108,8 @@ def module(where: str, code: str) -> str:
 def directory(tmp_path_factory: pytest.TempPathFactory) -> Path:
     directory = tmp_path_factory.mktemp("examples")
     programs = {module(where, code): code for where, code in examples("python", *PAGES)}
+    for_fastapi = (one for one in examples("python", "docs/frameworks.md") if "from fastapi" in one[1])
+    programs |= {module(where, code): code for where, code in for_fastapi}
     programs |= {"known.py": KNOWN, "annotated.py": ANNOTATED}
     for name, code in programs.items():
         (directory / name).write_text(code, encoding="utf-8")

@@ -6,12 +6,15 @@ import sys
 
 import pytest
 
-from tests.docs.test_examples import all_forms, examples, run
-from tests.docs.test_jobs import printed_by
+from tests.docs.test_examples import all_forms, run
+from tests.docs.test_jobs import example, printed_by
 
 pytestmark = pytest.mark.slow
-GREETS, FAILS, HANGS, ASYNC = (code for _, code in examples("python", "docs/workers.md"))
-((_, PUT),) = examples("sh", "docs/workers.md")
+GREETS = example("python", "concurrency=4")
+FAILS = example("python", "the mail server is busy")
+HANGS = example("python", "time_limit=")
+ASYNC = example("python", "await supervisor.main(")
+PUT = example("sh", "coord queue put guests")
 
 
 def test_the_first_worker_greets_a_guest_from_the_command_line(client_shell, tmp_path):

@@ -309,7 +309,8 @@ def test_a_program_lives_through_a_restore_from_the_bucket(hosts: list[Host], tm
     host = hosts[0]
     folder = f"{ROOT}/lost/"
     table: dict[str, Any] = {}
-    exec(examples("python", "docs/fences.md")[0][1].partition("\ndatabase = ")[0], table)
+    (program,) = (code for _, code in examples("python", "docs/locks.md") if "import sqlite3" in code)
+    exec(program.partition("\ndatabase = ")[0], table)
     host.start("init")
     host.tokens()
     assert host.run("user", "add", "shop", "--prefix=shop/", f"--save-profile={tmp_path / 'shop.toml'}") == 0
