@@ -1,4 +1,4 @@
-"""The commands on the page about locks, elections and services from the shell, run unchanged in one shell."""
+"""The commands on the page about locks, elections and queues from the shell, run unchanged in one shell."""
 
 from __future__ import annotations
 
@@ -17,17 +17,12 @@ PRINTED = (
     # The output of each block, in the order of the page.
     r"one host at a time\n",
     r"the dump\n",
-    rf"key jobs/nightly/{KEY}, token \d+\nexit status 3\n",
     r"OK\n1\n",
+    rf"key jobs/nightly/{KEY}, token \d+\nexit status 3\n",
     r"somebody has it\n"
     rf"NAME .*\njobs/nightly +holds +coord.* {KEY}\n",
     r"beside other readers\ntwo hosts at a time\n",
-    rf'{{"key":"deploy/{KEY}","value":"","create_revision":\d+,.*}}\n',
     rf"db/primary/{KEY}\n10\.0\.0\.1:5432\ndb/primary/{KEY}\n10\.0\.0\.1:5432\n",
-    rf"registered 10\.0\.0\.5:80 as api/instance/{KEY}\n"
-    r'10\.0\.0\.5:80 {"zone": "a", "version": "7"}\n'
-    r"(?:[+|].*\n){5}"
-    r'{"instances":\[\]}\n',
     r"OK\nresize 7\.png, attempt 1\n",
     r"build 1\n11\n",
 )
@@ -48,4 +43,4 @@ def test_the_page_runs_unchanged(client_shell: Shell) -> None:
     left = client_shell.run("coord get --prefix '' --keys-only; coord lease list")
     # The teams of other tests share this cluster, and their leases may still live.
     left = left.replace("you do not have permission to list all leases, so only your own are shown (0 of 0)\n", "")
-    assert left == "builds\n\nimages~coord-queue\n\njobs/last\n\njobs/runs\n\nfound 0 leases\n"
+    assert left == "builds\n\nimages~coord-queue\n\nnightly-last\n\nnightly-runs\n\nfound 0 leases\n"

@@ -34,12 +34,12 @@ def examples(language: str, *pages: str) -> list[tuple[str, str]]:
 PAGES = (
     "README.md",
     "docs/client.md",
-    "docs/discovery.md",
+    "docs/services.md",
     "docs/elections.md",
     "docs/guarantees.md",
     "docs/history.md",
     "docs/locks.md",
-    "docs/protocol.md",
+    "docs/reference/protocol.md",
     "docs/reference/locks.md",
     "docs/reference/python.md",
 )

@@ -10,7 +10,7 @@ import pytest
 
 from coord.limits import GIB, KIB, MIB
 
-PAGE = (Path(__file__).parents[2] / "docs/limits.md").read_text(encoding="utf-8")
+PAGE = (Path(__file__).parents[2] / "docs/reference/limits.md").read_text(encoding="utf-8")
 UNITS = {"KiB": KIB, "MiB": MIB, "GiB": GIB, "hours": 3_600, "days": 86_400}
 ROWS = {
     "the whole store": "QUOTA_BACKEND_BYTES_DEFAULT",

@@ -1,4 +1,4 @@
-"""The messages in docs/protocol.md, sent as the page has them. Nothing here uses coord's client."""
+"""The messages in docs/reference/protocol.md, sent as the page has them. Nothing here uses coord's client."""
 
 import re
 from itertools import count
@@ -11,7 +11,7 @@ from coord import errors
 from tests.docs.test_examples import ROOT, STEP_TIMEOUT_S
 
 pytestmark = pytest.mark.slow
-PAGE = (ROOT / "docs" / "protocol.md").read_text(encoding="utf-8")
+PAGE = (ROOT / "docs" / "reference" / "protocol.md").read_text(encoding="utf-8")
 ROWS = re.findall(r"^\| ([A-Z].+) \| `(\[.+\])` \| `(.+)` \|$", PAGE, re.MULTILINE)
 REGISTER, GRANT, QUEUE, WAIT, WATCH, RENEW, WRITE, CANCEL, DELETE, REVOKE = (message for _, message, _ in ROWS)
 NAMES = (b"lock%d" % number for number in count())

@@ -43,7 +43,7 @@ def blocks_in(tmp_path):
     assert all(which(name, path=PATH) for name in ("nginx", "dig")), "apt-get install nginx bind9-dnsutils"
     ports = {port: free_port() for port in ("8001", "8080", "8600")}
     page = re.sub("|".join(ports), lambda found: str(ports[found[0]]), (ROOT / "docs/services.md").read_text())
-    register, template, steps, serve_dns, dig, *_ = re.findall(r"```\w+\n(.*?)\n```", page, re.DOTALL)
+    register, template, steps, serve_dns, dig, *_ = re.findall(r"```(?:sh|jinja)\n(.*?)\n```", page, re.DOTALL)
     once, nginx, follow = steps.splitlines()
     # Only root may write where Debian's nginx keeps these.
     own = "".join(f"{kind}_temp_path temp;" for kind in ("client_body", "proxy", "fastcgi", "uwsgi", "scgi"))

@@ -1,7 +1,7 @@
 """The tutorial is followed as a reader does, in two real terminals. Each output must be the one that the page shows.
 
-Bold words in the text choose a terminal or press a key. A `py` block edits the program, an `sh` block is typed, and a
-`text` block is what the terminal prints next, where `…` stands for anything.
+Bold words in the text choose a terminal or press a key, and `1k` kills a node. A `py` block edits the program, an `sh`
+block is typed, and a `text` block is what the terminal prints next, where `…` stands for anything.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from tests.integration.test_dev import Terminal as DevCluster
 from tests.lifecycle.processes import ENVIRON, kill_family
 
 PAGE = (ROOT / "docs/tutorial.md").read_text(encoding="utf-8")
-STEP = re.compile(r"\*\*(terminal [AB]|Enter|Ctrl-[CZ])\*\*|^```(py|sh|text)\n(.*?)^```", re.MULTILINE | re.DOTALL)
+STEP = re.compile(r"\*\*(terminal [AB]|Enter|Ctrl-[CZ]|\dk)\*\*|^```(py|sh|text)\n(.*?)^```", re.MULTILINE | re.DOTALL)
 STEPS = [(bold or language, code) for bold, language, code in STEP.findall(PAGE.partition("## Take turns")[2])]
 WAIT_S = 60
 PROMPT = "ready>"
@@ -130,5 +130,8 @@ def test_each_step_prints_what_the_page_shows(tmp_path: Path) -> None:
                 terminal.type(code)
             elif kind == "text":
                 terminal.expect(code)
+            elif kind.endswith("k"):
+                cluster.press(kind)
+                cluster.wait_for(f"n{kind[0]} dead", len(cluster.screen))
             else:
                 terminal.press(kind)

@@ -1,4 +1,7 @@
-"""The walkthrough's commands run unchanged in one shell. After each section, the test checks what the page says."""
+"""Three nodes that are started from a shell survive the loss of one, and refuse to write without two.
+
+The tests of the manual's pages use this file's `Shell` too.
+"""
 
 from __future__ import annotations
 
@@ -12,6 +15,7 @@ import time
 from collections.abc import Callable, Iterator
 from datetime import datetime
 from pathlib import Path
+from textwrap import dedent
 from typing import Any
 
 import pytest
@@ -20,20 +24,105 @@ from bench.launcher import free_port
 
 pytestmark = pytest.mark.slow
 
-ROOT = Path(__file__).parents[2]
-PAGE = ROOT / "docs" / "walkthrough.md"
 PORTS = ("7379", "7380", "17379", "17380", "27379", "27380")
 PORT = re.compile(r"\b(?:[12]?7379|[12]?7380)\b")
 SECTION = re.compile(r"^## (.+)$", re.MULTILINE)
 BLOCK = re.compile(r"^```sh\n(.*?)^```", re.MULTILINE | re.DOTALL)
 BLOCK_TIMEOUT_S = 120.0
 Said = list[str]
+STEPS = {
+    "Define the nodes": [
+        r"""
+        export COORD_ENDPOINTS=127.0.0.1:7379,127.0.0.1:17379,127.0.0.1:27379
+        export COORD_COMMAND_TIMEOUT=20s COORD_DIAL_TIMEOUT=20s # a node needs a moment to start
+        cluster=n1=http://127.0.0.1:7380,n2=http://127.0.0.1:17380,n3=http://127.0.0.1:27380
 
-
-def sections() -> dict[str, list[str]]:
-    """Return the page's commands by section, one text per block."""
-    parts = SECTION.split(PAGE.read_text(encoding="utf-8"))
-    return {title: BLOCK.findall(body) for title, body in zip(parts[1::2], parts[2::2], strict=True)}
+        node() { # node NAME CLIENTS PEERS: run it, its log in NAME.log, its process id in CLIENTS.pid
+          coord serve --name $1 --data-dir $1 --initial-cluster $cluster --log-format json \
+            --listen-client-urls http://$2 --listen-peer-urls http://$3 2>> $1.log &
+          echo $! > $2.pid
+        }
+        """,
+    ],
+    "Start one node of three": [
+        """
+        node n1 127.0.0.1:7379 127.0.0.1:7380
+        coord endpoint status --endpoints 127.0.0.1:7379 > /dev/null # waits until n1 answers
+        coord put greeting hello --command-timeout 5s
+        """,
+        """
+        grep peer.link.failed n1.log
+        """,
+        r"""
+        coord endpoint status --endpoints 127.0.0.1:7379 -w jsonl |
+          grep -o '"raft_term":[0-9]*\|"errors":.*'
+        """,
+    ],
+    "Start the second node": [
+        """
+        node n2 127.0.0.1:17379 127.0.0.1:17380
+        coord put greeting hello
+        """,
+        """
+        grep -h -e raft.election -e raft.vote -e raft.role.changed n1.log n2.log
+        """,
+        """
+        coord put greeting 'hello from n1' --endpoints 127.0.0.1:7379
+        coord get greeting --endpoints 127.0.0.1:17379
+        """,
+    ],
+    "Start the third node": [
+        """
+        node n3 127.0.0.1:27379 127.0.0.1:27380
+        coord get greeting --endpoints 127.0.0.1:27379
+        coord member list -w table
+        coord endpoint status -w table
+        """,
+    ],
+    "Kill the leader": [
+        """
+        leader=$(coord endpoint status | awk -F', ' '$5 == "true" {print $1}')
+        kill -9 $(cat $leader.pid)
+        coord put greeting 'hello again'
+        coord get greeting
+        """,
+        """
+        case $leader in
+          *:7379) node n1 127.0.0.1:7379 127.0.0.1:7380 ;;
+          *:17379) node n2 127.0.0.1:17379 127.0.0.1:17380 ;;
+          *:27379) node n3 127.0.0.1:27379 127.0.0.1:27380 ;;
+        esac
+        coord get greeting --endpoints $leader
+        coord endpoint status
+        """,
+    ],
+    "Kill two of three": [
+        """
+        kill -9 $(cat 127.0.0.1:17379.pid) $(cat 127.0.0.1:27379.pid)
+        export COORD_ENDPOINTS=127.0.0.1:7379
+        coord get greeting --command-timeout 3s
+        coord put greeting lost --command-timeout 3s
+        """,
+        """
+        coord get greeting --consistency s
+        """,
+    ],
+    "Start them again": [
+        """
+        node n2 127.0.0.1:17379 127.0.0.1:17380
+        node n3 127.0.0.1:27379 127.0.0.1:27380
+        export COORD_ENDPOINTS=127.0.0.1:7379,127.0.0.1:17379,127.0.0.1:27379
+        coord put greeting 'still here'
+        for each in ${COORD_ENDPOINTS//,/ }; do coord get greeting --endpoints $each; done
+        coord endpoint hashkv
+        """,
+        """
+        kill $(cat 127.0.0.1:7379.pid) $(cat 127.0.0.1:17379.pid) $(cat 127.0.0.1:27379.pid)
+        wait
+        """,
+    ],
+}
+"""The blocks of commands in each step."""
 
 
 class Shell:
@@ -189,13 +278,9 @@ CHECKS: dict[str, Callable[[Shell, Said], None]] = {
 }
 
 
-def test_the_page_has_these_sections() -> None:
-    assert list(sections()) == list(CHECKS)
-
-
-def test_the_walkthrough_runs_unchanged(shell: Shell) -> None:
-    for title, blocks in sections().items():
-        said = [shell.run(block) for block in blocks]
+def test_a_cluster_loses_one_node_and_then_two(shell: Shell) -> None:
+    for title, blocks in STEPS.items():
+        said = [shell.run(dedent(block)) for block in blocks]
         try:
             CHECKS[title](shell, said)
         except (AssertionError, ValueError, StopIteration) as error:

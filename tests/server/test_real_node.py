@@ -21,7 +21,7 @@ from coord.codec import decode, encode
 from coord.protocol.ops import SUBPROTOCOL, Method, Op
 
 ROOT = Path(__file__).parents[2]
-PAGE = (ROOT / "docs" / "protocol.md").read_text(encoding="utf-8")
+PAGE = (ROOT / "docs" / "reference" / "protocol.md").read_text(encoding="utf-8")
 
 
 def _schema() -> Any:
