@@ -11,7 +11,7 @@ from . import commands, etcd_flags, events, figures, metrics, python, settings
 
 _DOCS: Final = Path(__file__).parents[1]
 _REFERENCE: Final = _DOCS / "reference"
-_WITH_FIGURES: Final = _DOCS.parent / "README.md", _DOCS / "performance.md", _DOCS / "sizing.md"
+_WITH_FIGURES: Final = _DOCS.parent / "README.md", _DOCS / "performance.md", _DOCS / "operations.md"
 
 PAGES: Final[dict[Path, Callable[[], str]]] = {
     _REFERENCE / "python.md": python.page,

@@ -10,13 +10,12 @@ from tests.docs.test_operations import SERVE
 from tests.docs.test_walkthrough import BLOCK, SECTION, Shell
 
 PAGE = Path(__file__).parents[2] / "docs" / "backups.md"
-REFERENCE = PAGE.parent / "reference" / "backups.md"
 
 
 @pytest.mark.slow
 def test_a_restore_goes_back_to_the_moment_before_a_mistake(shell: Shell) -> None:
-    sections = SECTION.split(REFERENCE.read_text(encoding="utf-8"))
-    start, wait, restore = BLOCK.findall(sections[sections.index("The archive") + 1])
+    sections = SECTION.split(PAGE.read_text(encoding="utf-8"))
+    start, wait, restore = BLOCK.findall(sections[sections.index("Go back to any moment") + 1])
     assert "Snapshot saved at daily.snapshot: revision 2" in shell.run(start)
     assert shell.run(wait) == "1\n"
     said = shell.run(restore)
@@ -31,8 +30,7 @@ def test_a_prefix_comes_back_and_other_keys_stay(shell: Shell) -> None:
     shell.run(SERVE)
     shell.run("coord put shop/cfg/a kept; coord put other old; coord snapshot save coord.snapshot")
     shell.run("coord del --prefix shop/; coord put other new; real=$COORD_ENDPOINTS; unset COORD_ENDPOINTS")
-    operations = PAGE.with_name("operations.md").read_text(encoding="utf-8")
-    shell.run(BLOCK.findall(operations.partition("## Practise a restore")[2])[0])
+    shell.run(BLOCK.findall(sections[sections.index("Practise a restore") + 1])[0])
     shell.run(export)
     shell.run(f"export COORD_ENDPOINTS=$real\n{imports}")
     assert shell.run("coord get --prefix ''") == "other\nnew\nshop/cfg/a\nkept\n"

@@ -37,11 +37,11 @@ PAGES = (
     "docs/discovery.md",
     "docs/elections.md",
     "docs/guarantees.md",
-    "docs/history.md",
     "docs/locks.md",
     "docs/protocol.md",
     "docs/reference/locks.md",
     "docs/reference/python.md",
+    "docs/troubleshooting.md",
 )
 PROGRAMS = examples("python", *PAGES)
 IMPORTS = re.compile(r"^import coord(?:, |\nimport )trio\n", re.MULTILINE)

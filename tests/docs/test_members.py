@@ -13,7 +13,6 @@ from tests.docs.test_walkthrough import BLOCK, SECTION, Shell
 pytestmark = pytest.mark.slow
 
 PAGE = Path(__file__).parents[2] / "docs" / "members.md"
-BY_HAND = PAGE.with_name("by-hand.md")
 MEMBER = re.compile(r"^([0-9a-f]+), (\w+), (\w*), (.*), (.*), (\w+)$", re.MULTILINE)
 ID = re.compile(r"\b[0-9a-f]{16}\b")
 SETTING = re.compile(r"^COORD_\w+=\"(.*)\"$", re.MULTILINE)
@@ -34,8 +33,10 @@ class Hosts:
 
     def __init__(self, shell: Shell) -> None:
         self.shell = shell
-        before, *parts = SECTION.split(PAGE.read_text(encoding="utf-8") + BY_HAND.read_text(encoding="utf-8"))
+        before, *parts = SECTION.split(PAGE.read_text(encoding="utf-8"))
         self.blocks = {title: BLOCK.findall(body) for title, body in zip(parts[::2], parts[1::2], strict=True)}
+        tasks = "Add a member", "Replace a member", "Remove members", "Change a member's address"
+        self.blocks |= {task: [block] for task, block in zip(tasks, self.blocks["Change members by hand"], strict=True)}
         self.names = {member[0]: member[2] for member in MEMBER.findall(before)}
         """The member's name for each ID in the page's list."""
 
@@ -46,7 +47,7 @@ class Hosts:
         return {name: member for member, _, name, *_ in listed}
 
     def run(self, section: str, changes: dict[str, str] | None = None) -> str:
-        """Run the commands of a section, after replacing the texts in `changes`."""
+        """Run the commands of a section or a task, after replacing the texts in `changes`."""
         commands = "".join(self.blocks[section])
         for old, new in (changes or {}).items():
             assert old in commands

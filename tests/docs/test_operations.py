@@ -1,4 +1,4 @@
-"""The page about operations: its drill restores a backup, and its commands copy keys as text."""
+"""An operator's routine: the drill restores a backup, keys are copied as text, and a full store gets space."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ PAGE = Path(__file__).parents[2] / "docs" / "operations.md"
 
 
 def test_the_restore_drill_has_all_data(shell: Shell) -> None:
-    sections = SECTION.split(PAGE.read_text(encoding="utf-8"))
+    sections = SECTION.split(PAGE.with_name("backups.md").read_text(encoding="utf-8"))
     restore, compare = BLOCK.findall(sections[sections.index("Practise a restore") + 1])
     file, _ = make_snapshot(shell.directory, OLDEST)
     file.rename(shell.directory / "coord.snapshot")

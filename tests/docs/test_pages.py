@@ -190,7 +190,7 @@ def test_the_systemd_unit_restarts_without_limit() -> None:
 def test_the_systemd_unit_waits_for_each_mount_that_the_manual_names() -> None:
     unit = (ROOT / "configs" / "coord.service").read_text(encoding="utf-8").replace("%S", "/var/lib")
     required = " ".join(re.findall(r"^RequiresMountsFor=(.*)", unit, re.MULTILINE)).split()
-    page = "".join((ROOT / "docs" / name).read_text(encoding="utf-8") for name in ("systemd.md", "by-hand.md"))
+    page = (ROOT / "docs" / "operations.md").read_text(encoding="utf-8").partition("\n## Disks\n")[2]
     assert set(re.findall(r"`(/var/lib/[\w/]*coord[\w-]*)`", page)) == set(required)
 
 
@@ -198,7 +198,7 @@ def test_an_installed_coord_has_what_the_page_installs() -> None:
     project = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))
     shared = project["tool"]["hatch"]["build"]["targets"]["wheel"]["shared-data"]
     assert shared == {"configs": "share/coord"}
-    page = (ROOT / "docs" / "by-hand.md").read_text(encoding="utf-8")
+    page = (ROOT / "docs" / "operations.md").read_text(encoding="utf-8")
     named = re.findall(r"/opt/coord/share/coord/(\S+)", page)
     assert {"coord.service", "three-hosts/n1.toml"} <= set(named)
     assert all((ROOT / "configs" / name).exists() for name in named)

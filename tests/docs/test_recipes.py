@@ -134,7 +134,7 @@ def next_delete(watch):
 
 
 def test_a_watcher_tells_the_causes_apart_after_an_outage(node, client):
-    cause_of_delete = function("history.md", "cause_of_delete")
+    cause_of_delete = function("troubleshooting.md", "cause_of_delete")
     with client.watch("visitor") as watch:
         client.put("visitor", b"", ttl=2)
         with (
@@ -160,7 +160,7 @@ def test_the_cause_is_unknown_after_a_compaction(client, later_key):
     revision = client.history("visitor").versions[0].revision
     client.put(later_key, b"")
     client.compact(revision + 1, physical=True)
-    assert function("history.md", "cause_of_delete")(client, b"visitor", revision) == "unknown"
+    assert function("troubleshooting.md", "cause_of_delete")(client, b"visitor", revision) == "unknown"
 
 
 # -- a holder that hangs

@@ -1,4 +1,4 @@
-"""An operator sets three hosts up by by-hand.md, and follows the other pages for operators on them."""
+"""An operator sets three hosts up by hand, and follows the pages for operators on them."""
 
 from __future__ import annotations
 
@@ -21,6 +21,9 @@ NOT_RUN = {
     # They have a shell and nodes of their own: see test_operations.py and test_backups.py.
     "Practise a restore",
     "Get keys back from a backup",
+    "Go back to any moment",
+    # It needs systemd: see tests/systemd/run.py.
+    "The journal",
     # It needs systemd and a bucket: see tests/systemd/bucket.py.
     "Save to a bucket each day",
     # It is for hosts from `coord init`: see tests/integration/test_ca_rotation.py.
@@ -28,14 +31,12 @@ NOT_RUN = {
     # It is for hosts from `coord init`: see tests/integration/test_volume_snapshots.py.
     "Go back to snapshots of volumes",
     # See test_members.py and test_renumber.py.
-    "Add a member",
-    "Replace a member",
-    "Remove members",
-    "Change a member's address",
+    "Change members by hand",
     "Change an address",
     "Move the leader",
 }
 RESTART = "Restart or stop a node"
+BY_HAND = "Set up a cluster by hand"
 
 
 class Page:
@@ -67,7 +68,7 @@ def on_all(hosts: list[Host], block: str) -> list[str]:
 
 def set_up(page: Page, hosts: list[Host]) -> None:
     first = hosts[0]
-    certify, install, start = page["Set up three hosts"]
+    certify, install, start, check, _ = page[BY_HAND]
     first.run(certify)
     for host in hosts:
         for name in ("ca.crt", f"{host.name}.crt", f"{host.name}.key"):
@@ -77,12 +78,10 @@ def set_up(page: Page, hosts: list[Host]) -> None:
         host.settings.write_text(host.local(host.settings.read_text()))
     on_all(hosts, start)
     first.run("export COORD_COMMAND_TIMEOUT=30s COORD_DIAL_TIMEOUT=30s")
-    check, connect = page["Connect"]
     assert first.run(check).count("is healthy") == 3
-    # The tests of clients run etcdctl.
-    said = first.run(connect.replace("etcdctl", "coord"))
-    assert said.startswith("OK\ngreeting\nhello\n")
-    assert "has_leader 1" in said
+    # Until authentication is enabled, the addresses and the CA are enough for every client.
+    assert first.run("coord put greeting hello") == "OK\n"
+    assert "has_leader 1" in first.run("curl -s --cacert $COORD_CACERT https://10.0.0.1:7379/metrics | grep has_leader")
     first.run('until [ "$(coord member list | grep -c https://10.0.0.*https://10.0.0.)" = 3 ]; do sleep 0.2; done')
     assert all("config.url.unserved" not in host.log for host in hosts)
     for host in hosts:
@@ -95,23 +94,23 @@ def operate(page: Page, hosts: list[Host]) -> None:
     assert "0 keys were written" in first.run(*page["Copy keys as text"])
     (make_space,) = page["Handle a full store or disk"]
     assert "compacted revision" in first.run(make_space)
-    last.run(*page["Keep the data elsewhere"])
+    last.run(*page["Disks"])
     assert not any((last.root / "var/lib/coord").iterdir())
 
 
-def add_users(by_hand: Page, page: Page, host: Host) -> None:
-    assert "Authentication Enabled" in host.run(*by_hand["Enable authentication"])
+def add_users(operations: Page, page: Page, host: Host) -> None:
+    assert "Authentication Enabled" in host.run(operations[BY_HAND][-1])
     assert "Old password ended" in host.run(*page["Passwords and tokens"])
     assert host.run("COORD_USER= coord endpoint health").count("is healthy") == 3
 
 
-def back_up(by_hand: Page, page: Page, hosts: list[Host]) -> None:
+def back_up(page: Page, hosts: list[Host]) -> None:
     first, *others = hosts
     assert "Snapshot saved" in first.run(*page["Make a backup"])
     first.run("coord del greeting")
     # The other blocks are for hosts from `coord init`: see tests/systemd.
     (_, stop, _) = page["Restore a backup"]
-    (restore, recover, join) = by_hand["Restore or recover"]
+    (restore, recover, join) = page["Restore or recover by hand"]
 
     def empty(host: Host) -> None:
         host.run(stop.replace("/var/lib/coord/", "/srv/coord/") if host is hosts[-1] else stop)
@@ -138,12 +137,12 @@ def back_up(by_hand: Page, page: Page, hosts: list[Host]) -> None:
 
 @pytest.mark.slow
 def test_the_runbooks_work_one_after_the_other(hosts: list[Host]) -> None:
-    pages = [Page(f"{name}.md") for name in ("by-hand", "operations", "members", "tls", "users", "backups")]
-    by_hand, operations, members, _, users, backups = pages
-    set_up(by_hand, hosts)
+    pages = [Page(f"{name}.md") for name in ("operations", "members", "tls", "users", "backups")]
+    operations, members, _, users, backups = pages
+    set_up(operations, hosts)
     assert hosts[0].run(*members["Replace a dead member"]).count("is healthy") == 3
     operate(operations, hosts)
-    add_users(by_hand, users, hosts[0])
+    add_users(operations, users, hosts[0])
     hosts[1].run(*operations[RESTART])
-    back_up(by_hand, backups, hosts)
+    back_up(backups, hosts)
     assert [page.left for page in pages] == [set()] * len(pages), "a section with commands was not run"

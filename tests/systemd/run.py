@@ -78,7 +78,7 @@ def bad_directories_are_reported(host: Host) -> None:
     host.logs("err", "archive-dir.*ReadWritePaths=")
     metrics = host.run("curl -s http://127.0.0.1:7379/metrics")
     assert set(re.findall(r'directory_unusable{setting="(\w+)-dir"} 1', metrics)) == {"archive", "backup"}
-    assert '"node.directory.unusable"' in host.run(*Page("systemd.md")["The journal"])
+    assert '"node.directory.unusable"' in host.run(*Page("operations.md")["The journal"])
 
 
 def the_journal_keeps_the_whole_audit(host: Host) -> None:
