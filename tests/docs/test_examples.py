@@ -36,11 +36,11 @@ PAGES = (
     "docs/client.md",
     "docs/services.md",
     "docs/guarantees.md",
-    "docs/history.md",
     "docs/locks.md",
     "docs/reference/protocol.md",
     "docs/reference/locks.md",
     "docs/reference/python.md",
+    "docs/troubleshooting.md",
 )
 # The programs that fence a database write a file, and have tests of their own.
 PROGRAMS = [(where, code) for where, code in examples("python", *PAGES) if "import sqlite3" not in code]
