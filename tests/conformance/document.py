@@ -7,7 +7,7 @@ from pathlib import Path
 
 from .table import ROWS
 
-PAGE = Path(__file__).parents[2] / "docs" / "conformance.md"
+PAGE = Path(__file__).parents[2] / "docs" / "reference" / "conformance.md"
 
 
 def page() -> str:

@@ -1,4 +1,4 @@
-"""The page about files of etcd: its commands move the data of an etcd to coord and back.
+"""The page about the move from etcd: its commands for files move the data of an etcd to coord and back.
 
 Without etcd, its programs have stand-ins: one hands out a file that a real etcd has made, the other checks coord's.
 """
@@ -14,7 +14,7 @@ import pytest
 from tests.docs.test_walkthrough import BLOCK, Shell
 from tests.etcd.files.files import real, written
 
-PAGE = Path(__file__).parents[2] / "docs" / "etcd-files.md"
+PAGE = Path(__file__).parents[2] / "docs" / "from-etcd.md"
 ETCDCTL = '#!/bin/sh\n[ "$*" = "--endpoints=127.0.0.1:2379 snapshot save etcd.snapshot" ] && cp made.snapshot "$4"\n'
 ETCDUTL = '#!/bin/sh\n[ "$1 $2 $4" = "snapshot restore --data-dir=etcd.data" ] && coord snapshot verify "$3"\n'
 
@@ -39,7 +39,7 @@ def shell(tmp_path: Path) -> Iterator[Shell]:
 
 @pytest.mark.slow
 def test_the_page_moves_the_data_of_an_etcd_and_takes_it_back(shell: Shell) -> None:
-    start, serve, bring, back = BLOCK.findall(PAGE.read_text(encoding="utf-8"))
+    start, serve, bring, _, _, back, *_ = BLOCK.findall(PAGE.read_text(encoding="utf-8"))
     everything = "1 leases, 3 users, 1 roles"
     assert f"The restored data has everything that the etcd snapshot has: 506 changes, {everything}." in shell.run(
         start

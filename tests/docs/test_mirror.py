@@ -1,4 +1,4 @@
-"""The page about mirrors: its commands move keys from etcd and back. Without etcd, a coord node stands in for it."""
+"""The manual's mirrors move keys from etcd and back. Without etcd, a coord node stands in for it."""
 
 from __future__ import annotations
 
@@ -10,13 +10,13 @@ from bench.launcher import until
 from tests.docs.test_walkthrough import BLOCK, Shell
 from tests.integration.mirrors import TIMEOUT_S, sides, wait_equal
 
-PAGE = Path(__file__).parents[2] / "docs" / "mirror.md"
+PAGE = Path(__file__).parents[2] / "docs" / "from-etcd.md"
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", ["coord", pytest.param("etcd", marks=pytest.mark.conformance)])
 def test_the_page_moves_keys_from_etcd_and_back(kind: str, tmp_path: Path) -> None:
-    follow, finish, back, keep = BLOCK.findall(PAGE.read_text(encoding="utf-8"))
+    _, _, _, follow, finish, _, back, keep, _ = BLOCK.findall(PAGE.read_text(encoding="utf-8"))
     (tmp_path / "shell").mkdir()
     shell = Shell(tmp_path / "shell")
     with sides(tmp_path, kind, "coord") as (etcd, ours):

@@ -18,6 +18,9 @@ BLOCK = re.compile(r"^ *```(?:sh|toml)\n(.*?)^ *```", re.MULTILINE | re.DOTALL)
 NOT_RUN = {
     # It shows a file, and has no commands.
     "Profiles",
+    # See test_teams.py and tests/cli/commands/users/test_apply.py.
+    "Share a cluster among teams",
+    "Declare users in a file",
     # They have a shell and nodes of their own: see test_operations.py and test_backups.py.
     "Practise a restore",
     "Get keys back from a backup",

@@ -1,4 +1,4 @@
-"""The commands of the page about teams, and what it says of them, against a node from `coord init`."""
+"""The manual's commands for teams, and what it says of them, against a node from `coord init`."""
 
 import json
 import re
@@ -23,8 +23,8 @@ from tests.docs.test_walkthrough import BLOCK
 from tests.integration.test_init_and_join import WAIT_S, Host
 
 pytestmark = pytest.mark.slow
-PAGE = (Path(__file__).parents[2] / "docs" / "teams.md").read_text(encoding="utf-8")
-QUOTAS, LIMITS, STOPS = BLOCK.findall(PAGE)
+PAGE = (Path(__file__).parents[2] / "docs" / "users.md").read_text(encoding="utf-8")
+_, QUOTAS, LIMITS, STOPS = BLOCK.findall(PAGE)
 
 
 @pytest.fixture(scope="module")

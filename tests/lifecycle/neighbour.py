@@ -28,7 +28,7 @@ def neighbour(shop: Shop) -> None:
     """
     root = shop.cluster
     profile = shop.directory / "blog.toml"
-    limits = re.search(r"^coord user limit shop (--.*)", (ROOT / "docs/teams.md").read_text(), re.MULTILINE)[1]
+    limits = re.search(r"^coord user limit shop (--.*)", (ROOT / "docs/users.md").read_text(), re.MULTILINE)[1]
     root.coord(f"user add blog --namespace blog/ --quota 10Mi --save-profile {profile}")
     program = shop.processes.add("blog", f"{sys.executable} -m {__name__} {profile}", shop.directory, {})
     program.environ["PYTHONPATH"] = str(ROOT)

@@ -26,8 +26,8 @@ from tests.integration.cluster import NodeProcess
 from tests.integration.test_init_and_join import WAIT_S, Host
 
 pytestmark = pytest.mark.slow
-PAGE = (Path(__file__).parents[4] / "docs" / "apply.md").read_text(encoding="utf-8")
-TEAMS, WITH_ROOT = re.findall(r"(?s)```toml\n(.*?)```", PAGE)
+PAGE = (Path(__file__).parents[4] / "docs" / "users.md").read_text(encoding="utf-8")
+_, TEAMS, WITH_ROOT = re.findall(r"(?s)```toml\n(.*?)```", PAGE)
 MATCHES = "The cluster matches the file.\n"
 SHOP = "[users.shop]\npassword-file = 'shop.password'\n"
 
