@@ -2,7 +2,7 @@
 
 Distributions, python.org and conda-forge build Python with PGO, and pyenv does not. Without it, coord needs up to a
 third more CPU time than its users see. The chosen Python gets an environment of its own in `build/bench/`.
-The version is the one that docs/sizing.md recommends for nodes.
+The version is the one that docs/operations.md recommends for nodes.
 """
 
 from __future__ import annotations

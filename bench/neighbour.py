@@ -5,7 +5,7 @@
 
 The second team has filled its 100 MiB. In the row `lists`, it lists 10 000 keys in eight loops, and has no limits. In
 the row `all`, it also rewrites a key of 100 KiB, adds such keys, and leaks leases and watches, each in a loop. There it
-has the limits of docs/teams.md; etcd has none to set. Its three connections go to the three nodes, and no loop pauses
+has the limits of docs/users.md; etcd has none to set. Its three connections go to the three nodes, and no loop pauses
 after a refusal. Both teams use the client of their side. In the rows `grpc-*`, the second team uses etcd's on coord.
 
 Each sample beside the second team follows one without it, and the median of the ratios counts.

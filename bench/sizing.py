@@ -1,4 +1,4 @@
-"""Measures what docs/sizing.md quotes: the memory, the disk space and the times of one node.
+"""Measures what docs/operations.md quotes: the memory, the disk space and the times of one node.
 
     python bench/sizing.py                   a million keys; four minutes
     python bench/sizing.py --keys 10000      a quick trial

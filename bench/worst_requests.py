@@ -46,7 +46,7 @@ WAIT_MS_MAX = 1_000
 """The default election timeout, and the default timeout of Kubernetes' probes."""
 MEMORY_MIB_MAX = {"million": 2_048}
 MEMORY_MIB_MAX_OTHERS = 1_024
-"""What docs/sizing.md recommends for each store."""
+"""What docs/operations.md recommends for each store."""
 PROBES = ("livez", "readyz", "renewal")
 PROBE_EVERY_S = 0.05
 PROBE_LEASE = 1

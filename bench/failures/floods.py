@@ -42,7 +42,7 @@ CONNECTIONS = {"crowd": 30, "unread": 30, "incomplete": 600}
 STORED = 40
 """How many values of 1.5 MB the node holds for those."""
 MEMORY_KIB_MAX = MIB
-"""What docs/sizing.md recommends for so few keys."""
+"""What docs/operations.md recommends for so few keys."""
 REFLECTION = "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo"
 TXN = "/etcdserverpb.KV/Txn"
 

@@ -68,7 +68,7 @@ def _put(own: NativeClient, numbers: range, value_bytes: int, lease: int = 0) ->
 
 
 def _million(at: Setting) -> None:
-    """A million keys of 256 bytes, the most that docs/sizing.md has. 200 000 of them have one lease."""
+    """A million keys of 256 bytes, the most that docs/operations.md has. 200 000 of them have one lease."""
     at.own.ask(Op.LEASE_GRANT, [limits.LEASE_TTL_S_MAX, LEASE])
     _put(at.own, range(at.count(200_000)), 256, LEASE)
     _put(at.own, range(at.count(200_000), at.count(1_000_000)), 256)

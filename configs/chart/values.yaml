@@ -57,7 +57,7 @@ storage:
   # Seven daily backups of a full store, and the one that is being written.
   backups: {size: 20Gi, class: ""}
 
-# A limit on CPU would pause the leader. docs/sizing.md says how much memory your keys need.
+# A limit on CPU would pause the leader. docs/operations.md says how much memory your keys need.
 resources:
   requests: {cpu: 500m, memory: 1Gi}
 # The same for the Jobs, also those of the value bucket. A quota on limits.cpu refuses a pod without that limit.

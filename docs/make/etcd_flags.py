@@ -11,7 +11,7 @@ from .markdown import prose, table
 
 OPENING: Final = """# The flags of etcd
 
-What [`coord etcd`](../etcd-server.md) does with each flag of etcd 3.4 to 3.7.
+What [`coord etcd`](../from-etcd.md#run-coord-in-etcds-place) does with each flag of etcd 3.4 to 3.7.
 Each may also have the prefix `experimental-`. `make docs` writes this page from the code.
 """
 

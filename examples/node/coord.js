@@ -1,4 +1,4 @@
-// A client of coord.v1 with a fenced lock. docs/protocol.md explains each step, and docs/languages.md shows its use.
+// A client of coord.v1 with a fenced lock. docs/reference/protocol.md explains each step, and docs/languages.md shows its use.
 import { once } from "node:events";
 import { readFileSync } from "node:fs";
 import { setTimeout as sleep } from "node:timers/promises";

@@ -79,7 +79,7 @@ class _Observer:
         if randomness.random() < 0.2 and run.is_lost:
             return
         if not is_whole and not run._held.is_over:
-            # Work that returns while it has its lock has succeeded, whatever errors it has caught (docs/jobs.md).
+            # Work that returns while it has its lock has succeeded, whatever errors it has caught (docs/workers.md).
             raise RuntimeError("a write has failed")
         is_in_time = trio.current_time() - began_at < LIMIT_S + 1e-6
         self.report.happened["limits passed"] += not is_in_time

@@ -14,7 +14,7 @@ from tests.integration.processes import ProcessCluster
 from .tools import TIMEOUT_S, Fault, build_go
 
 FAIL_WITHOUT_TLS = {"Sends invalid connection preface"}
-"""`docs/conformance.md` has the reason."""
+"""`docs/reference/conformance.md` has the reason."""
 CASES = 146
 
 

@@ -1,4 +1,4 @@
-"""Fills the table of `docs/conformance.md` that comes from the rows. `make docs` runs it."""
+"""Fills the table of `docs/reference/conformance.md` that comes from the rows. `make docs` runs it."""
 
 from __future__ import annotations
 

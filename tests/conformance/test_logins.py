@@ -198,7 +198,7 @@ def expected(call: Call, caller: str, kind: str) -> str:
     if caller in call.allowed:
         return call.outcome
     if kind == "etcd" and caller == "stranger's certificate":
-        # `docs/conformance.md` lists these two differences.
+        # `docs/reference/conformance.md` lists these two differences.
         if call.method.startswith("Lease") and call.allowed == USERS:
             return call.outcome
         if call.method.startswith(("Auth", "Cluster", "Maintenance", "KV/Compact")):

@@ -55,7 +55,7 @@ def chromium() -> Iterator[Browser]:
 
 
 def users_site(directory: Path) -> AbstractContextManager[str]:
-    """Serve an empty page beside the files that docs/ui.md says to copy. Yield its origin."""
+    """Serve an empty page beside the files that docs/monitoring.md says to copy. Yield its origin."""
     for name in ("coord.js", "connection.js", "cbor.js"):
         (directory / name).write_bytes((files("coord") / "ui" / name).read_bytes())
     (directory / "index.html").write_text('<!doctype html><link rel="icon" href="data:,">')

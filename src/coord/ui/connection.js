@@ -1,4 +1,4 @@
-// One WebSocket connection to one node. It sends requests and matches their replies. docs/protocol.md defines the
+// One WebSocket connection to one node. It sends requests and matches their replies. docs/reference/protocol.md defines the
 // messages.
 
 import { decode, encode } from "./cbor.js";

@@ -136,7 +136,7 @@ def test_members_that_prefer_tls_probe_a_member_of_the_last_release_without_it(
 
 
 def test_a_new_cluster_speaks_only_tls(make_cluster: MakeCluster, tmp_path: Path) -> None:
-    """One command makes all certificates, and each node has the same lines as in docs/by-hand.md."""
+    """One command makes all certificates, and each node has the same lines as in docs/tls.md."""
     cluster = make_cluster()
     made = tmp_path / "made"
     hosts = ",".join(f"{name}=127.0.0.1" for name in cluster.nodes)
