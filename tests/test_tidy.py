@@ -60,7 +60,7 @@ NODE_LAYERS = (
     {"service", "peer_handler", "handover"},
     {"inspect", "trust", "effects", "conditions", "turns"},
     {"node"},
-    {"joining", "successors"},
+    {"eligibility", "successors"},
     {"dispatch"},
     {"membership"},
     {"election"},

@@ -30,7 +30,7 @@ MUTANTS: Final = (
         "S1",
         (
             Patch(
-                "coord.node.joining.rejoin",
+                "coord.node.eligibility.rejoin",
                 "return frozenset(gone | {self.member_id} if self.is_rejoining else gone)",
                 "return frozenset(gone)",
             ),
@@ -139,7 +139,7 @@ MUTANTS: Final = (
         "S33",
         (
             Patch(
-                "coord.node.joining.rejoin",
+                "coord.node.eligibility.rejoin",
                 "        self.raft.report_unreachable(member)\n",
                 "        self.raft.on_evidence(member, RollbackEvidence())\n"
                 "        self.raft.report_unreachable(member)\n",
@@ -153,7 +153,7 @@ MUTANTS: Final = (
         "S34",
         (
             Patch(
-                "coord.node.joining.rejoin",
+                "coord.node.eligibility.rejoin",
                 "await_peers(round(self.options.peer_timeouts.listen_s / self.options.tick_s))",
                 "await_peers()",
             ),
@@ -164,14 +164,14 @@ MUTANTS: Final = (
     Mutant(
         "never count a rolled-back member",
         "S35",
-        (Patch("coord.node.joining.rejoin", "            self._count_all(True)\n", "            pass\n"),),
+        (Patch("coord.node.eligibility.rejoin", "            self._count_all(True)\n", "            pass\n"),),
         SEEDS_MAX,
         setting="two_rollbacks_are_detected_by_different_members",
     ),
     Mutant(
         "wait for a voter that only a rolled-back disk lists",
         "S35",
-        (Patch("coord.node.joining.rejoin", " or (is_newer and told <= heard)", ""),),
+        (Patch("coord.node.eligibility.rejoin", " or (is_newer and told <= heard)", ""),),
         SEEDS_MAX,
         setting="two_members_are_rolled_back_to_before_a_removal",
     ),
@@ -207,7 +207,7 @@ MUTANTS: Final = (
         "S35",
         (
             Patch(
-                "coord.node.joining.rejoin",
+                "coord.node.eligibility.rejoin",
                 "        if self.counts_rolled_back and self.is_rejoining:\n",
                 "        if False:\n",
             ),

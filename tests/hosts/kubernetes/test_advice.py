@@ -17,9 +17,9 @@ from coord.disk import RealDisk, disk_error
 from coord.errors import DataDirError
 from coord.hosts.kubernetes.advice import _REMEDIES, Advice
 from coord.hosts.kubernetes.release import Release
+from coord.node.eligibility.refusals import Refusals
 from coord.node.identity.hello_check import Responder, check_hello
 from coord.node.inspect.readiness_checks import _corrupt_remedy
-from coord.node.joining.refusals import Refusals
 from coord.node.peers.clone_check import unheard_warning
 from coord.node.peers.replicator import HelloRefused
 from coord.node.snapshots.backup_schedule import _with_remedy

@@ -10,7 +10,7 @@ import pytest
 import trio
 
 from coord.errors import DataDirError
-from coord.node.joining.publication import Publication
+from coord.node.eligibility.publication import Publication
 from coord.node.startup.bootstrap import found_or_join
 from coord.observe.events import CONDITIONS
 from coord.protocol.ops import Method

@@ -8,7 +8,7 @@ from unittest.mock import Mock
 import pytest
 
 from coord.node.core.request import size_of
-from coord.node.joining.replay import Replay
+from coord.node.eligibility.replay import Replay
 from coord.protocol.ops import Method
 from tests.node.fake_context import fake_context
 
