@@ -228,7 +228,7 @@ class LockWaits(Part):
                     self.due[waiter] = None
                     return
                 if queue.is_behind(wait):
-                    self._hold(waiter, queue)
+                    self._keep_waiting(waiter, queue)
                     return
                 self._leave(waiter, queue)
             waiter.rivals = waiter.rivals[1:]
@@ -282,7 +282,7 @@ class LockWaits(Part):
             del self.queues[queue.rivals]
             self._by_key.remove(queue.rivals.prefix, prefix_end(queue.rivals.prefix), queue)
 
-    def _hold(self, waiter: LockWaiter, queue: Queue) -> None:
+    def _keep_waiting(self, waiter: LockWaiter, queue: Queue) -> None:
         """Park a waiter that is behind other contenders, or reply at once if it only wanted a single attempt."""
         if waiter.wait.tries_once:
             self._answer(waiter, LockState.BEHIND)
