@@ -140,7 +140,7 @@ WRITTEN = {
 def test_all_texts_that_released_programs_match_stay() -> None:
     assert errors._PREFIXES == PREFIXES
     assert {kind.name: pattern for kind, pattern in errors._IRREGULAR.items()} == IRREGULAR_KINDS, (
-        "a new kind must be named by the words before the first colon of its error: see docs/reference/protocol.md#errors"
+        "a new kind must be named by the words before the first colon of its error: docs/reference/protocol.md#errors"
     )
     assert {name: kind_of(f"etcdserver: {words}: why").name for name, words in KINDS.items()} == {
         name: name for name in KINDS

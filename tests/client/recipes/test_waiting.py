@@ -5,7 +5,6 @@ import time
 
 import pytest
 import trio
-from coord.client.recipes.waiting import no_endpoint_reached
 
 import coord
 from coord import ConnectionFailed, LockTaken, LockTimeout, LockUnreachable
