@@ -372,3 +372,22 @@ def test_an_open_session_keeps_its_client_open_although_the_program_has_dropped_
     gc.collect()
     assert not driver().is_closed
     driver().close()
+
+
+def test_a_lock_lives_while_it_is_held_although_the_program_refers_to_it_only_weakly(client):
+    shared = client.lock("a")
+    lock = weakref.ref(shared.acquire())
+    lock().purpose = "report"
+    assert shared.purpose == "report"
+    shared.release()
+
+
+@pytest.mark.parametrize("is_blocking", [True, False])
+def test_the_lock_of_an_async_block_lives_until_the_block_ends(listener, client, is_blocking):
+    async def main():
+        async with AsyncExitStack() as stack:
+            user = client if is_blocking else await stack.enter_async_context(coord.connect(listener.endpoint))
+            lock = weakref.ref(await stack.enter_async_context(user.lock("a")))
+            assert not lock().is_lost
+
+    asyncio.run(main())

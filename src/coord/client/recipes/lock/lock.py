@@ -177,6 +177,8 @@ class Block(Generic[HeldT]):
     frame: FrameType | None
     """The stack frame of the function that contains the `with` statement; None if the lock came from `acquire()`."""
     held: HeldT
+    lock: Owned
+    """The object that the program got. It lives as long as this use, even if the program refers to it only weakly."""
     release: Callable[[], Awaitable[object]]
     """Releases the lock at the end of an `async with` block."""
     running_task: object = None
@@ -288,9 +290,10 @@ class LockContext(Reusable, AbstractAsyncContextManager[OwnershipT], Generic[Own
         frame = sys._getframe(1)
         acquisition = self._begin(self._terms, Asker(task))
         held = await acquisition.acquire()
-        self._blocks[Block(task, frame, held, acquisition.release)] = None
+        lock = self._kind(held)
+        self._blocks[Block(task, frame, held, lock, acquisition.release)] = None
         held.enter_block(self._driver)
-        return self._kind(held)
+        return lock
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
@@ -368,7 +371,7 @@ class AcquirableLock(Reusable, AbstractContextManager[BlockingOwnershipT], Gener
         task = threads.current_task()
         block = self._block_of(task, None)
         if block is not None and block.frame is None and block.task == task:
-            return getattr(self._kind(block.held), attribute)
+            return getattr(block.lock, attribute)
         return super()._of_holder(attribute)
 
     def __enter__(self) -> BlockingOwnershipT:
@@ -384,9 +387,8 @@ class AcquirableLock(Reusable, AbstractContextManager[BlockingOwnershipT], Gener
             if statement is not None and statement.is_in_coroutine:
                 self._end_with_event_loop(entered)
         try:
-            held = self._adopt(task, frame, entered, entered.enter())
-            entered.if_not_left_by(statement, lambda: held.end_block(KeyboardInterrupt()))
-            lock = self._kind(held)
+            lock = self._adopt(task, frame, entered, entered.enter())
+            entered.if_not_left_by(statement, lambda: lock._held.end_block(KeyboardInterrupt()))
         except BaseException:
             for block in list(self._blocks):
                 if block.held.entered is entered:
@@ -404,13 +406,14 @@ class AcquirableLock(Reusable, AbstractContextManager[BlockingOwnershipT], Gener
 
     def _adopt(
         self, task: object, frame: FrameType | None, entered: Entered[HeldOnLoop], inner: HeldOnLoop
-    ) -> HeldByThread:
+    ) -> BlockingOwnershipT:
         held = HeldByThread(self._driver, inner)
+        lock = self._kind(held)
         held.mark_entered(self._driver, entered, is_acquired=frame is None)
-        self._blocks[Block(task, frame, held, held.release_async, running_task())] = None
+        self._blocks[Block(task, frame, held, lock, held.release_async, running_task())] = None
         if frame is not None:  # `acquire()` has no block, and any thread may release it
             held.enter_block(self._driver)
-        return held
+        return lock
 
     async def __aenter__(self) -> BlockingOwnershipT:
         """Hold the lock in a Trio or asyncio task, without blocking its event loop. A loss cancels the block."""
@@ -423,15 +426,15 @@ class AcquirableLock(Reusable, AbstractContextManager[BlockingOwnershipT], Gener
         entered = self._bridge(Asker(task, threads.current_task()))
         self._end_with_event_loop(entered)
         try:
-            held = self._adopt(task, frame, entered, await entered.enter_async())
+            lock = self._adopt(task, frame, entered, await entered.enter_async())
         except GeneratorExit:
             entered.leave_soon()  # a coroutine that is being closed cannot await, so release in the background
             raise
         except BaseException:
             await entered.leave_async()
             raise
-        held.cancel_at_loss(BlockScope(loop))
-        return self._kind(held)
+        lock._held.cancel_at_loss(BlockScope(loop))
+        return lock
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
