@@ -195,7 +195,7 @@ def test_a_guardian_without_a_thread_for_the_error_output_starts_no_command(
 ) -> None:
     monkeypatch.setattr(process, "__file__", a_guardian_after("_thread.start_new_thread = None", tmp_path))
     command = ["touch", str(tmp_path / "ran")]
-    deadline = a_session().lease_deadline
+    deadline = a_session()._holder.lease_deadline
     with (
         (tmp_path / "tail").open("wb") as tail,
         launcher.BackgroundCommand(command, {}, None, deadline, None, tail.fileno(), awaits_leftovers=True) as guarded,
@@ -213,6 +213,14 @@ def test_a_guardian_that_dies_while_it_starts_the_command_may_have_run_it(
     assert not isinstance(failure.value, launcher.CannotRun)
 
 
+def test_ctrl_c_is_only_left_to_the_terminal_once_the_command_runs(monkeypatch: pytest.MonkeyPatch) -> None:
+    groups: list[int] = []
+    monkeypatch.setattr(launcher.GuardedCommand, "_forward_typed_signals", lambda self: groups.append(self._group))
+    with interruptible():
+        run_guarded(["true"], a_session(), None, awaits_leftovers=True)
+    assert groups[0] > 0
+
+
 def test_a_missing_command_is_no_failure_of_the_guardian() -> None:
     with interruptible(), pytest.raises(launcher.CannotRun) as failure:
         run_guarded(["/no/such/command"], a_session(), None, awaits_leftovers=True)
@@ -225,7 +233,8 @@ def test_a_guardian_that_has_not_started_needs_no_thread_to_be_reaped(
     """The error of a refused thread would replace `GuardianFailed`, and cost the item an attempt."""
     monkeypatch.setattr(process, "__file__", str(tmp_path / "gone.py"))
     monkeypatch.setattr(launcher, "threading", SimpleNamespace(RLock=threading.RLock))
-    guarded = launcher.BackgroundCommand(["true"], {}, None, a_session().lease_deadline, None, awaits_leftovers=True)
+    deadline = a_session()._holder.lease_deadline
+    guarded = launcher.BackgroundCommand(["true"], {}, None, deadline, None, awaits_leftovers=True)
     with pytest.raises(launcher.GuardianFailed), guarded:
         guarded.wait()
 
@@ -240,7 +249,7 @@ def test_the_guardian_gets_the_margins_and_a_failed_start_leaves_no_subreaper(mo
 
     monkeypatch.setattr(subprocess, "Popen", refuse)
     monkeypatch.setattr(process, "set_subreaper", settings.append)
-    session: Any = SimpleNamespace(lease_deadline=SimpleNamespace(ttl_s=10, margin_s=20))
+    session: Any = SimpleNamespace(_holder=SimpleNamespace(lease_deadline=SimpleNamespace(ttl_s=10, margin_s=20)))
     with pytest.raises(launcher.GuardianFailed):
         run_guarded(["true"], session, None, awaits_leftovers=True)
     assert float(arguments[4]) == pytest.approx(20.8)

@@ -177,6 +177,9 @@ class GuardedCommand:
             for line in report:
                 self._may_have_run = True
                 word, *texts = line.split()
+                if word == b"starting":
+                    # A Ctrl-C does not reach a command that has yet to start, so it must not be forwarded as typed.
+                    continue
                 numbers = list(map(int, texts))
                 if word == b"failed":
                     raise cannot_run(self._command, numbers[0])
