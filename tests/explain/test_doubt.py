@@ -1009,6 +1009,35 @@ def test_a_new_directory_that_is_refused_as_already_joined_is_a_lost_disk(after_
     assert "peer_refused" not in story.kinds
 
 
+def test_a_second_process_with_the_name_of_a_running_member_has_lost_no_disk():
+    story = with_voters()
+    real = story.seq["n2"], story.runs["n2"]
+    start_empty(story, 100, "n2")
+    refuse_as_joined(story, 100.1, "n2")
+    story.seq["n2"], story.runs["n2"] = real
+    story.go_on(120)
+    assert story.kinds == []
+
+
+@pytest.mark.parametrize(
+    ("role", "name", "has_log", "is_told"),
+    [
+        ("leader", "n2", False, True),
+        ("follower", "n2", False, False),
+        ("leader", "n2", True, False),
+        ("leader", "n4", False, False),
+    ],
+)
+def test_without_a_voters_log_the_leaders_refusal_tells_of_its_lost_disk(role, name, has_log, is_told):
+    story = with_voters()
+    story.link(2, "n1", "n2")
+    story.say(100, "n1", "peer.hello.refused", name=name, member="0", code="already-joined", reason="no", role=role)
+    story.go_on(120)
+    if not has_log:
+        story.lose_log("n2")
+    assert ("peer_refused" in story.kinds) == is_told
+
+
 def test_a_new_member_at_the_address_of_a_former_one_has_lost_no_disk():
     story = with_voters()
     start_empty(story, 100, "n4")

@@ -9,6 +9,7 @@ from typing import Final
 
 from coord.explain.event import ERRORS, LINK_UP, ROLLBACK_CODES, STARTED, Event
 from coord.explain.logs import AT, Finding, Logs, RiskyAdvice, runs
+from coord.explain.rules.downtimes import is_second_start
 from coord.explain.rules.times import JUST_BEFORE_S, LOADED_S, SETTLING_S
 from coord.reasons import ReasonCode
 
@@ -88,11 +89,12 @@ def _is_copy(logs: Logs, name: str, at_s: float) -> bool:
 def lost_disks(logs: Logs) -> Iterator[Finding]:
     """Yield a `disk_lost` finding for each member that restarted with an empty data directory.
 
-    A member that had been removed before is not reported, because it was replaced on purpose.
+    A member that had been removed before is not reported, because it was replaced on purpose. Nor is one that kept
+    running while a second process was started with its name.
     """
     about: dict[str, list[Event]] = defaultdict(list)
     emptied = {start for what, start in _own_proofs(logs) if what == "empty" and start.text("member") != "0"}
-    for start in (one for one in logs.named(STARTED) if one.number("boot") == 1):
+    for start in (one for one in logs.named(STARTED) if one.number("boot") == 1 and not is_second_start(logs, one)):
         if logs.knows_voters(start.at_s - JUST_BEFORE_S) and not logs.is_removed(start.node, start.at_s, slack_s=0):
             # A process on an empty directory may be meant for a different cluster, so look for evidence that it belongs
             # to this one. A member that refuses a voter as `already-joined` also knows that voter's former directory.

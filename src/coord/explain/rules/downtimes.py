@@ -148,15 +148,21 @@ def _downtimes(logs: Logs, member: str, events: list[Event]) -> Iterator[Downtim
         yield down
 
 
+def is_second_start(logs: Logs, start: Event) -> bool:
+    """Return whether a process started beside the member's real one, whose log goes on after that process's."""
+    first_s = logs.coverage.run_at(start.node, start.at_s)[0]
+    ready = logs.named(_READY, since_s=first_s, until_s=start.at_s) if first_s > -inf else ()
+    return any(one.node == start.node and one.seq > start.seq and one.at_s < start.at_s for one in ready)
+
+
 def _follows_a_process(logs: Logs, start: Event, is_known: bool) -> bool:
     """Return whether a start event proves that an earlier process of the member has ended.
 
     The start of a second process beside the running one, as on a copied directory, does not.
     """
-    first_s = logs.coverage.run_at(start.node, start.at_s)[0]
-    if first_s > -inf and any(one.node == start.node for one in logs.named(_READY, since_s=first_s, until_s=start.at_s)
-                              if one.seq > start.seq and one.at_s < start.at_s):  # fmt: skip
+    if is_second_start(logs, start):
         return False
+    first_s = logs.coverage.run_at(start.node, start.at_s)[0]
     return is_known or logs.coverage.run_at(start.node, first_s - JUST_BEFORE_S)[0] > -inf
 
 

@@ -195,6 +195,11 @@ def _may_pass(logs: Logs, name: str, run: list[Event]) -> bool:
     # A first start can seem to come after the removal, because the clock of a new member may not be aligned either.
     starts = [one for one in starts if one.number("boot") != 1 or first.node != name]
     is_started_again = any(one.node == name and logs.is_removed(name, one.at_s, slack_s=0) for one in starts)
+    # A process with an emptied directory exits at its first refusal, and its log is then often missing. The refusal is
+    # all that tells of the lost disk. Only the leader knows for certain that the member has not been replaced since.
+    is_by_leader = any(one.text("role") == "leader" and logs.other(one) == name for one in run)
+    if code == "already-joined" and is_by_leader and name in logs.voters(first.at_s) - logs.nodes:
+        return False
     if code not in _PASSING or _tls_reason(first) or is_long_gone or (code == "removed" and is_started_again):
         return False
     # Work out how long the refusals are known to have lasted. Their end is logged only after `_PASSING_S` without a
