@@ -1082,6 +1082,47 @@ def test_a_later_start_does_not_show_that_a_rollback_has_lasted_through_a_gap():
     assert "do not show whether this is over" in rollback.summary
 
 
+def test_old_hellos_after_two_restarts_prove_no_copy():
+    story = Story()
+    for at_s in (10, 13):
+        story.link(at_s, "n1", "n2")
+        story.say(at_s + 0.5, "n1", "peer.hello.refused", "n2", code="earlier-start", reason="no")
+    story.go_on(20)
+    assert "peer_refused" not in story.kinds
+
+
+def test_a_refusal_dates_from_the_first_line_about_the_member_that_it_blames():
+    story = Story(3)
+    story.say(5, "n1", "peer.hello.refused", "n3", code="old-release", reason="no")
+    for refuser in ("n1", "n3"):
+        story.say(11, refuser, "peer.hello.refused", "n2", code="old-release", reason="no")
+    story.go_on(14)
+    assert [(one.node, one.began_s - 1000) for one in read(story.lines)[0]] == [("n2", 11)]
+
+
+def test_a_reboot_after_a_gap_is_not_told_of_an_earlier_death():
+    story = Story()
+    story.say(10, "n1", "peer.process.gone", "n2")
+    story.link(10.2, "n1", "n2", boot=2)
+    story.start(14, "n2", boot=2)
+    story.say(14, "n2", "node.downtime.measured", boot=2, ms=4_500, uptime_ms=100, state="serving", cluster_id="c1")
+    story.go_on(20)
+    assert "rebooted" not in read(story.lines)[0][0].summary
+
+
+@pytest.mark.parametrize(("role", "pauses"), [("leader", ["1.0", "1.5"]), ("follower", ["2.5"])])
+def test_a_leader_that_runs_between_two_stalls_may_have_answered(role, pauses):
+    story = with_voters()
+    story.say(10, "n2", "peer.process.gone", "n3")
+    story.say(10, "n2", "raft.leader.lost", leader="a")
+    story.say(11, "n1", "loop.wake.delayed", ms=1000, cause="processor", role=role)
+    story.say(12.52, "n1", "loop.wake.delayed", ms=1500, cause="processor")
+    story.say(12.52, "n2", "raft.leader.found", leader="a")
+    story.go_on(20)
+    lost = [one for one in read(story.lines)[0] if one.kind == "quorum_lost"]
+    assert [f"{b - a:.1f}" for one in lost for a, b in one.intervals or [(one.began_s, one.ended_s)]] == pauses
+
+
 def test_several_processes_between_two_of_a_cluster_belong_to_that_cluster():
     story = with_voters()
     story.say(50, "n3", "wal.segment.rolled", cluster="c2")

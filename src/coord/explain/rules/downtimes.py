@@ -13,7 +13,7 @@ from coord.explain.clusters import ends_second_process
 from coord.explain.event import DOWNTIME, ERRORS, HOST_ENDED, LINK_UP, STARTED, Event
 from coord.explain.logs import Logs
 from coord.explain.rules.outages import is_link_up
-from coord.explain.rules.times import JUST_BEFORE_S, NEWS_S, ROUNDING_S
+from coord.explain.rules.times import JUST_BEFORE_S, LOADED_S, NEWS_S, ROUNDING_S
 from coord.observe.event_spec import LONG_STALL_S
 from coord.reasons import ReasonCode
 
@@ -211,7 +211,9 @@ def last_life(logs: Logs, down: Downtime) -> tuple[Event | None, float]:
     if start is None or start.name != STARTED:
         return None, -inf
     run_s, next_run_s = logs.coverage.run_at(name, start.at_s)
-    for told in logs.named(DOWNTIME, since_s=start.at_s, until_s=next_run_s):
+    # After a gap, `start` may be that of a later process, which says nothing about the downtime that had ended before.
+    back_s = down.back.at_s + LOADED_S if down.back else inf
+    for told in logs.named(DOWNTIME, since_s=start.at_s, until_s=min(next_run_s, back_s)):
         is_ours = told.text("cluster_id") in ("0", logs.cluster)
         if (told.node, told.number("boot")) == (name, start.number("boot")) and is_ours:
             saved_s = told.at_s - told.seconds()

@@ -137,8 +137,11 @@ def _absences(logs: Logs) -> Iterator[Absence]:
 
 
 def _is_same_span(logs: Logs, ended_s: float, began_s: float) -> bool:
-    """Return whether a leaderless period continues the one before. It does not if a leader was elected in between."""
-    return began_s < ended_s + _JOINED_S and not logs.named(LEADER_KNOWN[1], since_s=ended_s, until_s=began_s)
+    """Return whether a leaderless period continues the one before. It does not if a leader ran in between."""
+    between = (one for node in logs.nodes for one in logs.events_of(node, ended_s, began_s))
+    return began_s < ended_s + _JOINED_S and not any(
+        one.name == LEADER_KNOWN[1] or one.text("role") == "leader" for one in between
+    )
 
 
 def leaderless_spans(logs: Logs) -> list[tuple[float, float]]:

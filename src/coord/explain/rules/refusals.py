@@ -117,21 +117,22 @@ def refused_peers(logs: Logs) -> Iterator[Finding]:
             by_code[event.text("code")].append(event)
     for code, events in by_code.items():
         for run in runs(events, RETRIES_S, by_node=False):
-            began_s = run[0].at_s
             ended_s = max(logs.end_of([event]) for event in run)
             sides = [_sides(logs, event) for event in run]
             # If one member has another cluster's data, both sides refuse each other. The misconfigured member is the
             # one that appears in the most pairs.
             pairs = Counter(name for pair in set(map(frozenset, sides)) for name in pair)
             name = max(sorted({refused for refused, _ in sides}), key=pairs.__getitem__)
-            if _may_pass(logs, name, run) or _may_be_old_hello(logs, name, run) or may_be_old_boot(logs, name, run):
+            are_old = all(_may_be_old_hello(logs, name, one) for one in run)
+            if _may_pass(logs, name, run) or are_old or may_be_old_boot(logs, name, run):
                 continue
             if code not in _COPIED:
                 ends_s = (min(logs.end_of([event]), _accepted_s(logs, name, event)) for event in run)
                 ended_s = min(max(ends_s), _accepted_s(logs, name, run[-1]))
-            reason = next(one.text("reason") for one, side in zip(run, sides, strict=True) if side[0] == name)
+            # The run may begin with the refusal of another member for the same reason.
+            first = next(one for one, side in zip(run, sides, strict=True) if side[0] == name)
             refusing = listed(sorted(by for one, by in sides if one == name))
-            text = f"{refusing} refused {name} ({code}): {reason.rstrip('.')}."
+            text = f"{refusing} refused {name} ({code}): {first.text('reason').rstrip('.')}."
             alone = frozenset({name})
             remedy = "Fix the problem given as the reason for the refusal."
             # If a process on a copied data directory was refused, the real member keeps running, so it is not
@@ -143,7 +144,7 @@ def refused_peers(logs: Logs) -> Iterator[Finding]:
             yield Finding(
                 kind="peer_refused",
                 node=None if code == "malformed" else name,
-                began_s=began_s,
+                began_s=first.at_s,
                 ended_s=ended_s,
                 cause=text,
                 advice="",
@@ -161,21 +162,20 @@ def _accepted_s(logs: Logs, name: str, refusal: Event) -> float:
     return next((one.at_s for one in links if one.node == refusal.node and logs.other(one) == name), inf)
 
 
-def _may_be_old_hello(logs: Logs, name: str, run: list[Event]) -> bool:
+def _may_be_old_hello(logs: Logs, name: str, refusal: Event) -> bool:
     """Return whether a refusal of a supposed copy may have been caused by a delayed hello message.
 
     A partition can delay the hello of a process until that member has restarted. The stale hello then looks as if it
     came from a process on a copy of the data directory.
     """
-    first = run[0]
-    is_one_moment = all(is_by_refuser(one) and one.at_s < first.at_s + LOADED_S for one in run)
-    if first.text("code") not in _COPIED or not is_one_moment:
+    code, at_s = refusal.text("code"), refusal.at_s
+    if code not in _COPIED or not is_by_refuser(refusal) or refusal.seconds("lasted_ms") >= LOADED_S:
         return False
     # With this code, the node itself was in doubt. Only a log that goes on without a new link rules out the restart.
-    if first.text("code") == _EARLIER and not logs.coverage.is_whole(first.node, first.at_s, first.at_s + LOADED_S):
+    if code == _EARLIER and not logs.coverage.is_whole(refusal.node, at_s, at_s + LOADED_S):
         return True
-    links = logs.named(*LINK_UP, "peer.link.failed", since_s=first.at_s - LOADED_S, until_s=first.at_s + LOADED_S)
-    return any(logs.other(one) == name for one in links) or any(one.is_down for one in logs.causes([name], first.at_s))
+    links = logs.named(*LINK_UP, "peer.link.failed", since_s=at_s - LOADED_S, until_s=at_s + LOADED_S)
+    return any(logs.other(one) == name for one in links) or any(one.is_down for one in logs.causes([name], at_s))
 
 
 def _may_pass(logs: Logs, name: str, run: list[Event]) -> bool:
