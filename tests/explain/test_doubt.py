@@ -11,6 +11,7 @@ import pytest
 
 from coord.explain import coverage
 from coord.explain.event import show_second, show_time
+from coord.explain.rules.leaderless import leaderless_spans
 from coord.node.identity.hello_check import clone_error
 from coord.reasons import ReasonCode
 from simulators.explain.damage import with_skews
@@ -1100,27 +1101,24 @@ def test_a_refusal_dates_from_the_first_line_about_the_member_that_it_blames():
     assert [(one.node, one.began_s - 1000) for one in read(story.lines)[0]] == [("n2", 11)]
 
 
-def test_a_reboot_after_a_gap_is_not_told_of_an_earlier_death():
+def test_a_reboot_with_a_repeated_boot_number_is_not_told_of_an_earlier_death():
     story = Story()
     story.say(10, "n1", "peer.process.gone", "n2")
-    story.link(10.2, "n1", "n2", boot=2)
+    story.start(10.2, "n2", boot=2)
     story.start(14, "n2", boot=2)
     story.say(14, "n2", "node.downtime.measured", boot=2, ms=4_500, uptime_ms=100, state="serving", cluster_id="c1")
     story.go_on(20)
     assert "rebooted" not in read(story.lines)[0][0].summary
 
 
-@pytest.mark.parametrize(("role", "pauses"), [("leader", ["1.0", "1.5"]), ("follower", ["2.5"])])
-def test_a_leader_that_runs_between_two_stalls_may_have_answered(role, pauses):
-    story = with_voters()
-    story.say(10, "n2", "peer.process.gone", "n3")
-    story.say(10, "n2", "raft.leader.lost", leader="a")
+@pytest.mark.parametrize(("role", "spans"), [("leader", [(10, 11), (11.02, 13)]), ("follower", [(10, 13)])])
+def test_a_leader_that_runs_between_two_stalls_may_have_answered(role, spans):
+    story = Story()
     story.say(11, "n1", "loop.wake.delayed", ms=1000, cause="processor", role=role)
-    story.say(12.52, "n1", "loop.wake.delayed", ms=1500, cause="processor")
-    story.say(12.52, "n2", "raft.leader.found", leader="a")
+    story.say(13, "n1", "loop.wake.delayed", ms=1980, cause="processor")
     story.go_on(20)
-    lost = [one for one in read(story.lines)[0] if one.kind == "quorum_lost"]
-    assert [f"{b - a:.1f}" for one in lost for a, b in one.intervals or [(one.began_s, one.ended_s)]] == pauses
+    found = leaderless_spans(read(story.lines)[1].read[0])
+    assert [(round(began_s - 1000, 2), ended_s - 1000) for began_s, ended_s in found if began_s > 1005] == spans
 
 
 def test_several_processes_between_two_of_a_cluster_belong_to_that_cluster():

@@ -211,7 +211,7 @@ def last_life(logs: Logs, down: Downtime) -> tuple[Event | None, float]:
     if start is None or start.name != STARTED:
         return None, -inf
     run_s, next_run_s = logs.coverage.run_at(name, start.at_s)
-    # After a gap, `start` may be that of a later process, which says nothing about the downtime that had ended before.
+    # A rolled-back disk repeats a boot number, so the line of a later process could pass for that of this one.
     back_s = down.back.at_s + LOADED_S if down.back else inf
     for told in logs.named(DOWNTIME, since_s=start.at_s, until_s=min(next_run_s, back_s)):
         is_ours = told.text("cluster_id") in ("0", logs.cluster)
