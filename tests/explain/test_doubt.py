@@ -1111,11 +1111,11 @@ def test_a_reboot_with_a_repeated_boot_number_is_not_told_of_an_earlier_death():
     assert "rebooted" not in read(story.lines)[0][0].summary
 
 
-@pytest.mark.parametrize(("role", "spans"), [("leader", [(10, 11), (11.02, 13)]), ("follower", [(10, 13)])])
+@pytest.mark.parametrize(("role", "spans"), [("leader", [(10, 11), (11.01, 13)]), ("follower", [(10, 13)])])
 def test_a_leader_that_runs_between_two_stalls_may_have_answered(role, spans):
     story = Story()
     story.say(11, "n1", "loop.wake.delayed", ms=1000, cause="processor", role=role)
-    story.say(13, "n1", "loop.wake.delayed", ms=1980, cause="processor")
+    story.say(13, "n1", "loop.wake.delayed", ms=1990, cause="processor")
     story.go_on(20)
     found = leaderless_spans(read(story.lines)[1].read[0])
     assert [(round(began_s - 1000, 2), ended_s - 1000) for began_s, ended_s in found if began_s > 1005] == spans
