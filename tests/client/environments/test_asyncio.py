@@ -279,7 +279,7 @@ def test_a_loss_during_the_release_of_another_lock_is_not_swallowed_by_the_next_
         async def hold() -> None:
             async with client.session() as lost, client.session() as items, lost.lock("outer") as outer:
                 async with items.lock("item"):
-                    asyncio.get_running_loop().call_soon(outer.end, "its lease has expired")
+                    asyncio.get_running_loop().call_soon(outer._held.end, "its lease has expired")
                 await then(items)
                 await asyncio.sleep(100)
                 went_on.append(True)

@@ -52,7 +52,7 @@ class Job:
         self.caplog = caplog
         self.ran = []
         clock = SimpleNamespace(time=dates.clock(0))
-        for module in ("session.aio", "supervisor.routines"):
+        for module in ("session", "supervisor.routines"):
             dates.monkeypatch.setattr(f"coord.client.recipes.{module}.time", clock)
 
     def set_date(self, when):

@@ -24,15 +24,13 @@ class BusyWatch:
         self.is_answered = is_answered
         self.revision = 0
         self.progress_requests = 0
+        self._feed = SimpleNamespace(header=lambda revision: Header(1, 1, revision, 1))
 
     def next(self, timeout: float | None) -> Batch:
         if self.revision == 10:
             raise KeyboardInterrupt
         self.revision += 1
         return Batch(Revision(self.revision), ())
-
-    def header(self, revision: Revision) -> Header:
-        return Header(1, 1, revision, 1)
 
     def request_progress(self) -> None:
         self.progress_requests += 1

@@ -217,7 +217,7 @@ def test_the_first_session_stays_while_it_is_unused(client, monkeypatch):
     with client.lock("a") as lock:
         pass
     time.sleep(0.2)
-    assert not lock._held.inner.session._holder.lease_deadline.is_lost
+    assert not lock._held.inner.session.lease_deadline.is_lost
 
 
 @pytest.mark.parametrize("name", ["a", "b", "c"])
