@@ -58,7 +58,7 @@ MUTANTS: Final = (
         "serve clients during a replay",
         "S44",
         "a_member_joins_over_narrow_links",
-        "joining.replay",
+        "eligibility.replay",
         "self.env.directory.is_replaying()",
         "False",
     ),
