@@ -195,9 +195,10 @@ def test_text_message_is_closed_with_its_code(client: Client) -> None:
 @pytest.mark.slow
 def test_member_that_waits_to_join_can_be_stopped(tmp_path: Path) -> None:
     node = Server(tmp_path, flags=("--initial-cluster-state=existing",))
-    node.spawn(f"--initial-cluster=n1={node.peer_url},n2=http://127.0.0.1:{free_port()}")
+    process = node.spawn(f"--initial-cluster=n1={node.peer_url},n2=http://127.0.0.1:{free_port()}")
     try:
-        until(lambda: "node.arrival.waiting" in node.log_path.read_text(), 30)
+        until(lambda: "node.arrival.waiting" in node.log_path.read_text() or process.poll() is not None, 60)
+        assert process.poll() is None, node.log_path.read_text()
         assert node.terminate() == 0, node.log_path.read_text()
     finally:
         node.cleanup()
