@@ -5,6 +5,8 @@ from __future__ import annotations
 import json
 import os
 import ssl
+import subprocess
+import sys
 import urllib.request
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -23,10 +25,12 @@ PASSWORD = "BENCH_PASSWORD"
 @contextmanager
 def with_tls(directory: Path) -> Iterator[None]:
     """Use TLS for all that is started or asked during the block. The first call makes certificates in `directory`."""
-    from coord.hosts.certs.files import local_files  # it needs a package that other benches do without
-
-    files = local_files(directory)
-    os.environ |= {CA: str(files.ca), CERTIFICATE: str(files.certificate), KEY: str(files.key)}
+    if not (directory / "local.crt").exists():
+        # The command is the same in each release, whereas the modules of an earlier side may have other names.
+        command = sys.executable, "-m", "coord", "cert", "cluster", "local=127.0.0.1,local=localhost"
+        subprocess.run([*command, f"--dir={directory}"], check=True, capture_output=True)
+    files = {CA: "ca.crt", CERTIFICATE: "local.crt", KEY: "local.key"}
+    os.environ |= {name: str(directory / file) for name, file in files.items()}
     try:
         yield
     finally:
