@@ -2,6 +2,6 @@ module coord/tests/bbolt
 
 go 1.27.0
 
-require go.etcd.io/bbolt v1.5.0
+require go.etcd.io/bbolt v1.5.1
 
 require golang.org/x/sys v0.45.0 // indirect
