@@ -53,5 +53,6 @@ def check_failure_fails_the_unit(host: Host) -> None:
     host.run(f"sed -i s/wrong-{SECRET}/{SECRET}/ /etc/coord/backup.env; systemctl start coord-backup")
 
 
-def remove_timer(host: Host) -> None:
-    host.run("systemctl disable --now coord-backup.timer; rm /etc/coord/backup.*")
+def check_timer_is_off(host: Host) -> None:
+    state = host.run("systemctl show coord-backup.timer -p ActiveState -p UnitFileState")
+    assert sorted(state.split()) == ["ActiveState=inactive", "UnitFileState=disabled"]

@@ -401,15 +401,18 @@ def all_data_is_lost(hosts: list[Host]) -> None:
     old.kill()
     assert "lose its quorum" in others[0].run("sleep 5; ! coord leave")
     for host in others:
-        # The package has installed the timer on every host.
-        assert "disable --now coord-backup.timer" in host.run("coord leave --force --delete-data --wait 5s")
+        host.run("coord leave --force --delete-data --wait 5s")
         check_no_unit_and_no_key(host)
     join_all(others, new.run(f"{variables} coord init --from {bucket.URL} --ca saved --address {new.address}"))
     check_cluster(hosts)
     new.run(f"coord get greeting --profile saved/app.toml --endpoints {new.address}:7379")
     new_password, *_ = Page("backups.md")["Restore a backup"]
     bucket.start_timer(hosts, variables, new_password)
-    bucket.remove_timer(new)
+    assert "Disabled coord-backup.timer" in new.run("coord leave --delete-data")
+    bucket.check_timer_is_off(new)
+    check_no_unit_and_no_key(new)
+    join_all([new], others[0].run("coord invite"))
+    check_cluster(hosts)
     storage.kill()
 
 

@@ -125,7 +125,7 @@ def listen_host(host: str, say: Callable[[str], None]) -> str:
     own.
     """
     address = _resolve(host)
-    if _is_local(address):
+    if is_local(address):
         return address if Url(host, 0).is_bindable else ALL_INTERFACES
     if _is_neighbor(address):
         # The address is in one of this host's subnets but is not its own, so it is probably a typo rather than NAT.
@@ -141,7 +141,7 @@ def listen_host(host: str, say: Callable[[str], None]) -> str:
 
 def check_local(address: str) -> None:
     """Check that this host can listen at an address."""
-    if not _is_local(address):
+    if not is_local(address):
         raise CommandError(
             f"{address} is not an address of this host",
             hint="set --address to one of the addresses that 'ip address' lists",
@@ -154,7 +154,7 @@ def _resolve(host: str) -> str:
     except OSError as error:
         raise CommandError(f"cannot resolve {host}: {error.strerror}", hint="set --address to an IP address") from None
     addresses = [str(one[4][0]) for one in sorted(found)]
-    address = min(addresses, key=lambda one: (Url(one, 0).is_loopback, not _is_local(one)))
+    address = min(addresses, key=lambda one: (Url(one, 0).is_loopback, not is_local(one)))
     if Url(address, 0).is_loopback and not Url(host, 0).is_loopback:
         hint = "set --address to an IP address, or correct /etc/hosts"
         raise CommandError(
@@ -163,7 +163,8 @@ def _resolve(host: str) -> str:
     return address
 
 
-def _is_local(address: str) -> bool:
+def is_local(address: str) -> bool:
+    """Return whether this host can listen at an address."""
     try:
         with socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET) as sock:
             sock.bind((address, 0))

@@ -22,7 +22,7 @@ from coord.hosts.setup.host import Host, make_directory
 from coord.hosts.setup.layout import Layout
 from coord.hosts.setup.progress import LEAVE, Progress, Stage
 from coord.hosts.setup.removal import Outcome, Removal
-from coord.hosts.setup.systemd import Systemd
+from coord.hosts.setup.systemd import BACKUP_TIMER
 from coord.store.data_directory import IDENTITY_NAME, LEFT_NAME, LOST_AND_FOUND, NO_DATA, OWN_NAMES
 from coord.text.shell import for_shell
 
@@ -38,8 +38,6 @@ _SAVED: Final = "setup"
 """Unless told to delete the data, `coord leave` moves it to a separate directory. This names the subdirectory there for
 the host's settings, and for the CA if this may be its only copy."""
 _BACKUP_FILES: Final = ("backup.env", "backup.toml")
-_BACKUP_TIMER: Final = "coord-backup.timer"
-_UNIT_PLACES: Final = ("etc", "run", "usr/local/lib", "usr/lib", "lib")
 
 
 @define(eq=False)
@@ -56,6 +54,9 @@ class Leaving(Host):
                     # the host a voter again after its removal.
                     pass
             is_removed = self._remove_member(progress, force=force)
+            # If the setup never finished, the timer is older than it, and undoing the setup must not end it.
+            if progress.stage is Stage.DONE:
+                self._end_backups(keeps_credentials=not is_removed)
             progress = Progress(LEAVE, Stage.DONE, record=time.strftime("%Y%m%dT%H%M%SZ", time.gmtime()))
             if not deletes_data and (checks.has_data(self.config) or not is_removed):
                 self._save_setup(data / LEFT_NAME / progress.record / _SAVED, with_ca=not is_removed)
@@ -77,7 +78,7 @@ class Leaving(Host):
         self.say(f"This host has left the cluster, and its keys and settings were removed from {self.layout.home}.")
         report_kept(data, [self.config.backup_dir, self.config.archive_dir], self.say)
         if self.systemd:
-            report_backup_timer(self.layout, self.systemd, self.say)
+            report_backup_credentials(self.layout, self.say)
 
     def _remove_member(self, progress: Progress, *, force: bool) -> bool:
         """Remove this host's member.
@@ -118,6 +119,22 @@ class Leaving(Host):
             self.say(f"{name} is no longer a member")
             Wait(_OWN_END_S).until(lambda: not self.is_running())
         return outcome is not Outcome.LAST
+
+    def _end_backups(self, *, keeps_credentials: bool) -> None:
+        """Disable the backup timer, with which this host would go on reading all data, and delete its credentials.
+
+        Set `keeps_credentials` unless the cluster continues on other hosts. This host may then have the only copy of
+        the bucket's key, which a restore needs.
+        """
+        files = _backup_credentials(self.layout)
+        if not self.systemd or not files:
+            return
+        if self.systemd.disable_backup_timer():
+            self.say(f"Disabled {BACKUP_TIMER}. Make sure that another host saves the cluster's backups.")
+        if not keeps_credentials:
+            for path in files:
+                path.unlink()
+            self.say(f"Deleted {' and '.join(map(str, files))}. Copies of these credentials stay valid.")
 
     def _save_setup(self, directory: Path, *, with_ca: bool) -> None:
         """Back up the settings and unit files, which the operator may have edited, and the CA if `with_ca` is set."""
@@ -169,24 +186,26 @@ def report_kept(data: Path, backups: Iterable[str | Path], say: Callable[[str], 
     for kept in sorted((data / LEFT_NAME).glob("*")):
         say(f"The cluster's data is kept in {kept}. Delete it when it is no longer needed.")
         if (kept / _SAVED / "ca.key").exists():
-            say(f"The CA's key is kept in {kept / _SAVED}, because it may be the only copy.")
+            say(
+                f"The CA's key is kept in {kept / _SAVED}, because it may be the only copy. Whoever has it can pose as "
+                "a server, so delete it if you have another copy."
+            )
     for place in map(Path, filter(None, backups)):
         if any(one.name != LOST_AND_FOUND for one in place.glob("*")):
             say(f"Backups are kept in {place}.")
 
 
-def report_backup_timer(layout: Layout, systemd: Systemd, say: Callable[[str], None]) -> None:
-    """Tell the operator about the backup timer and its credentials, with which this host can still read all data.
-
-    They are left as they are, because the host may join again, and may have the only copy of the bucket's key.
-    """
-    if files := [str(layout.home / name) for name in _BACKUP_FILES if (layout.home / name).exists()]:
+def report_backup_credentials(layout: Layout, say: Callable[[str], None]) -> None:
+    """Tell the operator if this host still has the backup timer's credentials, with which it can read all data."""
+    if files := _backup_credentials(layout):
         say(
-            f"The credentials for backups are kept in {' and '.join(files)}, and stay valid. To retire this host, "
-            "delete them, and change both the password of the backup timer's user and the bucket's access key."
+            f"The credentials for backups are kept in {' and '.join(map(str, files))}, and stay valid. To retire this "
+            f"host, delete them, and disable {BACKUP_TIMER} if it is enabled."
         )
-    if any((systemd.root / place / "systemd/system" / _BACKUP_TIMER).exists() for place in _UNIT_PLACES):
-        say(f"{_BACKUP_TIMER} is unchanged. If you have enabled it, run 'systemctl disable --now {_BACKUP_TIMER}'.")
+
+
+def _backup_credentials(layout: Layout) -> list[Path]:
+    return [layout.home / name for name in _BACKUP_FILES if (layout.home / name).exists()]
 
 
 def _delete(path: Path) -> None:

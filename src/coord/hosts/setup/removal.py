@@ -157,19 +157,21 @@ class Removal:
         """
         host = self.host
         hint = (
-            "if the member itself has moved here, run 'coord renumber' instead. If this host is a clone, --force "
-            "cleans up only this host, and does not remove the member"
+            "if this host is the member, start its node and try again; if the member has moved here, run 'coord "
+            "renumber' instead. If this host is a clone, --force cleans up only this host, and does not remove the "
+            "member"
         )
         if seen is None or not seen.is_reachable:
-            address = host.config.listen_peer_urls[0].host
-            try:
-                checks.check_local(address)
-            except CommandError as error:
-                if not own.is_learner:
-                    raise CommandError(
-                        f"this host may be a clone of the member {own.name}, which is down: {error.text}", hint=hint
-                    ) from None
-            return False
+            # A clone has all files of its original, so only the IP address in the cluster's member list can tell the
+            # two apart. A host name cannot, because it may resolve to the clone here.
+            urls = [parse_url(url) for url in own.peer_urls]
+            if own.is_learner or any(url.is_bindable and checks.is_local(url.host) for url in urls):
+                return False
+            raise CommandError(
+                f"this host may be a clone of the member {own.name}, which is down: the cluster knows that member at "
+                f"{urls[0].host}, which is not an IP address of this host",
+                hint=hint,
+            )
         if not host.is_running():
             return True
         if not seen.problem:

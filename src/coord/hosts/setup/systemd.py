@@ -18,6 +18,8 @@ from attrs import frozen
 from coord.command_base.errors import CommandError
 
 UNIT: Final = "coord.service"
+BACKUP_TIMER: Final = "coord-backup.timer"
+_UNIT_PLACES: Final = ("etc", "run", "usr/local/lib", "usr/lib", "lib")
 _USER: Final = "coord"
 _HIDDEN: Final = ("/home", "/root", "/tmp", "/var/tmp", "/run/user")
 """Directories that the service cannot see, because of the sandbox settings in its systemd unit."""
@@ -137,6 +139,13 @@ class Systemd:
         with suppress(OSError):
             drop_in.parent.rmdir()
         _run("systemctl", "daemon-reload")
+
+    def disable_backup_timer(self) -> bool:
+        """Stop the backup timer, also for later boots. Return False if it is not installed."""
+        if not any((self.root / place / "systemd/system" / BACKUP_TIMER).exists() for place in _UNIT_PLACES):
+            return False
+        _run("systemctl", "disable", "--now", BACKUP_TIMER)
+        return True
 
     def check_running(self) -> None:
         """Raise `CommandError` if the service has failed and systemd is not going to restart it."""

@@ -55,6 +55,13 @@ class World:
     failure: Exception | None = None
     answer: Exception | None = None
     calls: list[str] = field(factory=list)
+    timer_commands: list[str] = field(factory=list)
+
+    def systemctl(self, *words: str) -> None:
+        if systemd.BACKUP_TIMER in words:
+            self.timer_commands.append(" ".join(words))
+        else:
+            self.calls.append(words[1])
 
     def member_list(self) -> SimpleNamespace:
         if self.failure:
@@ -124,7 +131,7 @@ def world(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> World:
     now = count()
     monkeypatch.setattr(setup, "SYSTEMD", systemd.Systemd(tmp_path))
     monkeypatch.setattr(systemd.Systemd, "check", lambda *_: None)
-    monkeypatch.setattr(systemd, "_run", lambda *words: made.calls.append(words[1]))
+    monkeypatch.setattr(systemd, "_run", made.systemctl)
     monkeypatch.setattr(Host, "client", lambda *_: nullcontext(made))
     monkeypatch.setattr(keys, "requires_keys", lambda _: True)
     monkeypatch.setattr(
@@ -151,27 +158,59 @@ def test_only_data_and_backups_stay(world: World, answer: Exception | None, caps
     assert world.files() == BACKUP
 
 
-@pytest.mark.parametrize(
-    "name",
-    [
-        "etc/coord/backup.env",
-        "etc/coord/backup.toml",
-        "etc/systemd/system/coord-backup.timer",
-        "usr/lib/systemd/system/coord-backup.timer",
-    ],
-)
-def test_the_backup_timer_and_its_credentials_are_named_and_kept(world: World, name: str, capsys: Capture) -> None:
+CREDENTIALS = {"etc/coord/backup.env", "etc/coord/backup.toml"}
+TIMER = "etc/systemd/system/coord-backup.timer"
+
+
+def add_files(world: World, *names: str) -> None:
+    for name in names:
+        (world.root / name).parent.mkdir(parents=True, exist_ok=True)
+        (world.root / name).touch()
+
+
+@pytest.mark.parametrize("timers", [[], [TIMER], ["usr/lib/systemd/system/coord-backup.timer"]])
+def test_a_host_that_has_left_can_make_no_more_backups(world: World, timers: list[str], capsys: Capture) -> None:
     world.set_up()
-    path = world.root / name
-    path.parent.mkdir(parents=True, exist_ok=True)
-    path.touch()
+    add_files(world, *CREDENTIALS, *timers)
+    assert main(["leave"]) == 0
+    assert world.files() == KEPT | set(timers)
+    assert world.timer_commands == ["systemctl disable --now coord-backup.timer"] * len(timers)
+    said = capsys.readouterr().err
+    assert ("Disabled coord-backup.timer" in said) == bool(timers)
+    assert f"Deleted {world.layout.home}/backup.env and {world.layout.home}/backup.toml" in said
+    assert "credentials for backups are kept" not in said
+
+
+@pytest.mark.parametrize(("known", "flags"), [(1, []), (3, ["--force"])])
+def test_secrets_that_may_have_no_other_copy_are_kept_and_named(
+    world: World, known: int, flags: list[str], capsys: Capture
+) -> None:
+    world.set_up(known=known)
+    world.failure = Unavailable("no leader")
+    add_files(world, *CREDENTIALS, TIMER)
     for _ in range(2):
-        assert main(["leave", "--delete-data"]) == 0
+        assert main(["leave", *flags]) == 0
         said = capsys.readouterr().err
-        assert [one for one in ("backup.env", "backup.toml", "coord-backup.timer") if one in said] == [path.name]
-        assert ("systemctl disable --now coord-backup.timer" if path.suffix == ".timer" else "stay valid") in said
-    assert world.files() == BACKUP | {name}
-    assert world.calls == ["stop", "reset-failed", "disable", "daemon-reload"]
+        assert f"kept in {world.layout.home}/backup.env and {world.layout.home}/backup.toml, and stay valid" in said
+        assert f"The CA's key is kept in {world.layout.data}/left/" in said
+    assert world.files() == WITH_CA | CREDENTIALS | {TIMER}
+    assert world.timer_commands == ["systemctl disable --now coord-backup.timer"]
+
+
+def test_a_host_that_only_makes_backups_goes_on_after_a_failed_join(world: World) -> None:
+    world.set_up(stage=Stage.MEMBER)
+    add_files(world, *CREDENTIALS, TIMER)
+    for _ in range(2):
+        assert main(["leave"]) == 0
+    assert (world.files(), world.timer_commands) == (KEPT | CREDENTIALS | {TIMER}, [])
+
+
+def test_a_timer_that_was_never_set_up_is_not_mentioned(world: World, capsys: Capture) -> None:
+    """The Debian package installs the timer on every host."""
+    world.set_up()
+    add_files(world, TIMER)
+    assert main(["leave"]) == 0
+    assert "coord-backup.timer" not in capsys.readouterr().err
 
 
 def test_a_node_in_a_directory_has_no_backup_timer_to_name(world: World, capsys: Capture) -> None:
@@ -292,10 +331,35 @@ def test_a_copy_that_does_not_reach_its_original_is_known_by_the_cluster(
     assert "a clone of n1, so only this host is cleaned up. The real n1 runs on another host" in capsys.readouterr().err
 
 
+@pytest.mark.parametrize(
+    ("listed", "listen", "is_removed"),
+    [
+        ("n1.example", "0.0.0.0", False),
+        ("203.0.113.1", "0.0.0.0", False),
+        ("203.0.113.1", "127.0.0.1", False),
+        ("127.0.0.1", "0.0.0.0", True),
+    ],
+    ids=["host name", "NAT", "edited settings", "own address"],
+)
+def test_a_stopped_member_is_removed_only_from_the_host_with_its_ip_address(
+    world: World, listed: str, listen: str, is_removed: bool, monkeypatch: pytest.MonkeyPatch, capsys: Capture
+) -> None:
+    """On a clone, the member's host name may resolve to the clone."""
+    monkeypatch.setattr(checks, "is_local", lambda host: host != "203.0.113.1")
+    world.members[0] = evolve(member(1), peer_urls=(f"http://{listed}:2",))
+    world.set_up()
+    world.layout.settings.write_text(
+        render_settings(world.layout, "n1", Url("127.0.0.1", 1, is_tls=True), 2, [listen], {})
+    )
+    assert main(["leave"]) == (0 if is_removed else 1)
+    assert world.ids == ([2, 3] if is_removed else [1, 2, 3])
+    assert (f"at {listed}, which is not an IP address of this host" in capsys.readouterr().err) != is_removed
+
+
 def test_a_learner_that_has_lost_its_address_is_no_copy(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
     world.members[0] = evolve(member(1), is_learner=True)
     world.set_up(stage=Stage.MEMBER)
-    monkeypatch.setattr(checks, "_is_local", lambda _: False)
+    monkeypatch.setattr(checks, "is_local", lambda _: False)
     assert main(["leave"]) == 0
     assert world.ids == [2, 3]
 
@@ -328,7 +392,7 @@ def test_nothing_changes_on_what_may_be_a_copy(
     world.runs_here = world.runs_elsewhere = runs
     monkeypatch.setattr(Host, "is_running", lambda _: world.is_running)
     monkeypatch.setattr(exchange, "request", request)
-    monkeypatch.setattr(checks, "_is_local", lambda _: runs)
+    monkeypatch.setattr(checks, "is_local", lambda _: runs)
     before = world.files()
     assert main(["leave"]) == 1
     err = capsys.readouterr().err

@@ -40,7 +40,7 @@ def host(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """A host at 192.0.2.5/24, whose commands end before they start a node."""
     monkeypatch.setattr(setup, "SYSTEMD", Systemd(tmp_path))
     monkeypatch.setattr(checks, "_interfaces", lambda: [IPv4Interface("192.0.2.5/24")])
-    monkeypatch.setattr(checks, "_is_local", lambda address: address.startswith(("127.", "192.0.2.5")))
+    monkeypatch.setattr(checks, "is_local", lambda address: address.startswith(("127.", "192.0.2.5")))
     monkeypatch.setattr(socket, "getaddrinfo", lambda name, port, **_: [(2, 1, 6, "", (NAMES.get(name, name), port))])
     monkeypatch.setattr("coord.hosts.setup.steps.run_beside", lambda *_, **__: None)
     monkeypatch.setattr(Setup, "start", lambda *_: None)

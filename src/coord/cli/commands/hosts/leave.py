@@ -20,7 +20,7 @@ from coord.store.data_directory import LEFT_NAME, LOST_AND_FOUND
 def _leave(line: Parsed, settings: Settings) -> None:
     refuse_extra_arguments(line)
     # This import is lazy, because it loads `cryptography`.
-    from coord.hosts.setup.leaving import Leaving, remove_files, report_backup_timer, report_kept
+    from coord.hosts.setup.leaving import Leaving, remove_files, report_backup_credentials, report_kept
 
     layout = setup.layout_of(line)
     if "dir" not in line.given:
@@ -55,7 +55,7 @@ def _leave(line: Parsed, settings: Settings) -> None:
         show_message(f"No node is set up in {layout.home}{' any more' if progress else ''}.")
         report_kept(layout.data, [layout.backups], show_message)
         if "dir" not in line.given:
-            report_backup_timer(layout, setup.SYSTEMD, show_message)
+            report_backup_credentials(layout, show_message)
 
 
 def _has_left(data: Path) -> bool:
@@ -74,11 +74,13 @@ leave = Command(
 
     The cluster removes the member, unless it would then lose its quorum. Then the node stops, and its unit, keys and
     settings are deleted. The data moves into left/ in the data directory, so the host can create or join a cluster
-    again. The last member also keeps the CA there. Backups are always kept. After a failure or Ctrl-C, run the same
-    command again to resume. On a clone of a running member's machine, the command cleans up only the clone, and does
-    not remove the member.
+    again. Backups are always kept. After a failure or Ctrl-C, run the same command again to resume. On a clone of a
+    running member's machine, the command cleans up only the clone, and does not remove the member.
 
-    The backup timer and its credentials, backup.env and backup.toml, are not changed. The command lists them.
+    The backup timer is disabled, and its credentials, backup.env and backup.toml, are deleted.
+
+    The last member, and a host that leaves only because of --force, may have the only copy of a secret. So they keep
+    the timer's credentials, and keep the CA with its key in left/. The command names what it keeps.
     """,
     examples="""
     coord leave
@@ -88,8 +90,7 @@ leave = Command(
         *setup.HOST_FLAGS,
         Flag(
             "delete-data",
-            "Delete the data instead of keeping it in left/. This includes data kept by earlier runs and, on the "
-            "last member, the CA.",
+            "Delete the data instead of keeping it in left/. This includes data kept by earlier runs, and the CA.",
         ),
         Flag(
             "force",
