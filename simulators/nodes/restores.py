@@ -21,6 +21,7 @@ from coord.errors import ApiError, ConnectionLost, DamageError, DataDirError, No
 from coord.mvcc.revisions.restore import JUMP
 from coord.node.successors.succession import ClusterStopped
 from coord.protocol.entries import decode_entry
+from coord.protocol.features import OLDEST_PEER
 from coord.protocol.ops import EntryKind, Method
 from coord.store.offline import replay as archives
 from coord.store.offline.policy import Policy
@@ -131,6 +132,8 @@ class Disaster:
         cluster.trace("restored", member=first, method=self.restore_method.value, index=len(kept))
         replay(Ledger(kept, dict.fromkeys(kept, 0.0)), self.model)
         self.model.restore(_POLICY.bump, is_point_in_time=self.is_point_in_time)
+        if self.restore_method is not RestoreMethod.RECOVER:
+            self.model.set_version(max(self.model.version, OLDEST_PEER))
         cluster.ledger = Ledger(first_index=len(kept) + JUMP + 1)
         await self._start(first)
 

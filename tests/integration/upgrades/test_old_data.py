@@ -14,7 +14,7 @@ import coord
 from bench.launcher import free_port, until
 from coord.errors import ConnectionFailed
 from coord.limits import ARCHIVE_INTERVAL_S
-from coord.protocol.features import NEWEST
+from coord.protocol.features import NEWEST, OLDEST_PEER
 from coord.protocol.peer.release import known_by
 from tests.docs.operations.test_runbooks import Page
 from tests.integration.cluster import NodeProcess
@@ -64,10 +64,10 @@ def start_earlier(node: NodeProcess, name: str, *flags: str) -> Release:
     return release
 
 
-def check_that_it_serves_and_rises(node: NodeProcess, name: str) -> None:
+def check_that_it_serves_and_rises(node: NodeProcess, version: int) -> None:
     with coord.connect_sync(node.endpoint, timeout=WAIT_S) as client:
         assert client.increment("counter") == 1
-        assert client.status().cluster_version == known_by(name)
+        assert client.status().cluster_version == version
         TODAY.command("upgrade", "finish", f"--endpoints={node.endpoint}")
         assert client.status().cluster_version == NEWEST
         assert client.increment("counter") == 2
@@ -96,7 +96,7 @@ def test_a_data_directory_opens_whole(node: NodeProcess, name: str) -> None:
     TODAY.command(
         "member", "remove", next(f"{one[0]:x}" for one in before["members"] if one[2]), f"--endpoints={node.endpoint}"
     )
-    check_that_it_serves_and_rises(node, name)
+    check_that_it_serves_and_rises(node, known_by(name))
 
 
 @pytest.mark.nightly
@@ -111,7 +111,7 @@ def test_a_backup_and_an_archive_are_restored_whole(node: NodeProcess, name: str
     time.sleep(3 * ARCHIVE_INTERVAL_S)
     assert restorable(restore(TODAY, node, backup)) == restorable(saved)
     assert restorable(restore(TODAY, node, backup, f"--archive={archive}")) == restorable(archived)
-    check_that_it_serves_and_rises(node, name)
+    check_that_it_serves_and_rises(node, max(known_by(name), OLDEST_PEER))
 
 
 @pytest.mark.nightly

@@ -70,6 +70,11 @@ class Payments:
         await self.site.serving("n1")
 
 
+def keep_old_version(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Let a restore keep the version of its data, as a recovery does, and as a restore by 1.0 did."""
+    monkeypatch.setattr("coord.store.offline.restore.OLDEST_PEER", 0)
+
+
 async def set_version(site: Site, version: int, at: str = "n1") -> None:
     await set_old_version(site.leader_of(at), version)
     await trio.sleep(2)
@@ -100,6 +105,7 @@ def test_the_later_firing_of_a_changed_schedule_is_refused_too(monkeypatch):
 def test_the_period_of_a_restore_runs_only_on_purpose_and_the_next_one_as_usual(monkeypatch, version):
     async def scenario(site):
         await set_version(site, version)
+        keep_old_version(monkeypatch)
         payments = Payments(site, monkeypatch)
         await payments.lose_a_payment()
         assert site.node("n1").machine.version == version
@@ -116,6 +122,7 @@ def test_the_period_of_a_restore_runs_only_on_purpose_and_the_next_one_as_usual(
 def test_members_that_join_know_the_time_also_through_changes_of_the_version(monkeypatch, version):
     async def scenario(site):
         await set_version(site, version)
+        keep_old_version(monkeypatch)
         payments = Payments(site, monkeypatch)
         await payments.lose_a_payment(is_alone=False)
         for name in ALL[1:]:

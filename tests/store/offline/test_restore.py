@@ -17,7 +17,7 @@ from coord.mvcc.machine import StateMachine
 from coord.mvcc.revisions.restore import JUMP
 from coord.protocol.cluster_ids import is_successor
 from coord.protocol.entries import Member, encode_version
-from coord.protocol.features import NEWEST, OLDEST, USERS
+from coord.protocol.features import NEWEST, OLDEST, OLDEST_PEER, USERS
 from coord.protocol.ops import Op, Resolved
 from coord.store.data_directory import LOG_NAME, JoinMode, open_data_directory
 from coord.store.offline.restore import NewCluster, restore
@@ -193,11 +193,11 @@ def test_a_killed_restore_leaves_nothing_or_a_whole_directory(made: tuple[Path, 
     assert sorted(each.name for each in path.iterdir()) == ["identity", "lineage", "lock", "store", "wal"]
 
 
-def test_a_backup_of_the_previous_release_is_restored(tmp_path: Path) -> None:
+def test_an_old_backup_does_not_bring_back_the_rules_of_its_version(tmp_path: Path) -> None:
     file, rig = make_snapshot(tmp_path, OLDEST)
     restored(file, tmp_path / "data")
     machine, close = opened(tmp_path / "data")
-    assert (machine.version, machine.get(b"kept")) == (OLDEST, rig.machine.get(b"kept"))
+    assert (machine.version, machine.get(b"kept")) == (OLDEST_PEER, rig.machine.get(b"kept"))
     close()
 
 

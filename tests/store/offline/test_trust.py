@@ -14,7 +14,7 @@ from coord.mvcc.machine import StateMachine
 from coord.protocol.access.invites import Token, join_secret_hash
 from coord.protocol.cluster_ids import is_successor, restored_id
 from coord.protocol.entries import Membership, encode_issued_tokens, encode_members, encode_version
-from coord.protocol.features import OLDEST, REGISTERED_KEYS
+from coord.protocol.features import OLDEST, OLDEST_PEER, REGISTERED_KEYS
 from coord.protocol.ops import Op, Resolved
 from coord.store.offline.policy import Policy
 from coord.store.offline.reader import open_member
@@ -82,13 +82,10 @@ def test_only_this_host_and_the_users_keep_their_keys(make: Callable[[Path], Non
 
 def test_the_oldest_backup_can_require_keys_from_its_first_moment(tmp_path: Path) -> None:
     file, _ = make_snapshot(tmp_path, OLDEST)
-    restored(file, tmp_path / "as it was")
-    with started(tmp_path / "as it was") as found:
-        assert (found.machine.version, found.machine.members[OWN.id].key) == (OLDEST, b""), "its release knows no keys"
     restored(file, tmp_path / "data", requires_keys=True)
     with started(tmp_path / "data") as found:
         assert accepted(found.machine) == [True, False, False, False]
-        assert found.machine.version == found.directory.identity.needs == REGISTERED_KEYS.since
+        assert found.machine.version == found.directory.identity.needs == OLDEST_PEER
 
 
 def test_an_id_can_be_above_those_of_restores_that_the_backup_does_not_know(tmp_path: Path) -> None:

@@ -23,7 +23,7 @@ from coord.mvcc.cluster import members_in, membership_rows, requires_keys_in
 from coord.mvcc.revisions.restore import JUMP, read_meta, restored_lease, restored_meta
 from coord.protocol.cluster_ids import restored_id
 from coord.protocol.entries import Member, Membership
-from coord.protocol.features import REGISTERED_KEYS
+from coord.protocol.features import OLDEST_PEER
 from coord.protocol.peer.cluster_status import Replacement
 from coord.raft.types import HardState
 from coord.store.data_directory import (
@@ -99,6 +99,8 @@ class NewClusterWriter:
     token_key: bytes
     policy: Policy
     now_s: float
+    version_min: int = 0
+    """A lower cluster version in the old data is raised to this one."""
     _imports: UnfinishedImports = field(factory=UnfinishedImports, init=False)
     _old_revision: int = field(default=0, init=False)
     _first_index: int = field(default=0, init=False)
@@ -124,9 +126,7 @@ class NewClusterWriter:
             return
         if name == Table.META:
             meta = read_meta(values[0][CHECKSUM_BYTES:])
-            # If the policy requires registered keys, raise the cluster version now to one that supports them. If it
-            # were raised only after the start, any certificate from the CA would be accepted until then.
-            self._version = max(meta.cluster_version, REGISTERED_KEYS.since if self.policy.requires_keys else 0)
+            self._version = max(meta.cluster_version, self.version_min)
             self._old_id = meta.cluster_id
             self._old_revision = meta.revision
             values = [restored_meta(one[CHECKSUM_BYTES:], self._new_id, self.revision, self._version) for one in values]
@@ -290,6 +290,9 @@ def _fill(
         stage = engine.stage()
         try:
             writer = NewClusterWriter.begin(stage, random64, cluster.policy, now_s)
+            # An old backup must not bring back the weaker rules of its version, for locks or for certificates. Every
+            # release that may be a member knows `OLDEST_PEER`, so a downgrade stays possible.
+            writer.version_min = OLDEST_PEER
             if cluster.is_restored_by_each:
                 writer = evolve(writer, random=None, token_key=b"" if cluster.others else writer.token_key)
             collector = ContentsCollector(name, writer)
