@@ -28,6 +28,35 @@ def test_the_newest_goes_by_time_and_not_by_id_or_revision() -> None:
     assert newest(backups_among([name(OURS, 1), OF_NODE]), "s3://b/").name == OF_NODE
 
 
+def saves(history: str) -> list[str]:
+    """Return a name for each word. `o4` is of the original cluster at hour 4, and `r9` of a restored one at hour 9."""
+    start = datetime(2027, 1, 1, tzinfo=UTC)
+    return [
+        name_for(OURS if word[0] == "o" else RESTORED, 5, start + timedelta(hours=int(word[1:])))
+        for word in history.split()
+    ]
+
+
+@pytest.mark.parametrize(
+    ("history", "choices"),
+    [
+        pytest.param("o4 o28 r35", "r35 o28", id="a drill has saved once"),
+        pytest.param("o4 r30", "r30 o4", id="the daily backup is only just due"),
+        pytest.param("o4 r5 o28 r29 r53 r77", "r77 o28", id="the drill's timer has outlived the cluster"),
+        pytest.param("o4 r9 r28 o99", "o99 r28", id="old hosts have returned"),
+    ],
+)
+def test_nobody_chooses_between_a_cluster_and_what_may_be_its_practice_restore(history: str, choices: str) -> None:
+    with pytest.raises(CommandError, match="2 related clusters, one of which may be a practice restore") as refusal:
+        newest(backups_among(saves(history)), "s3://b/")
+    assert refusal.value.hint.endswith("are " + ", ".join(f"s3://b/{one}" for one in saves(choices)))
+
+
+@pytest.mark.parametrize("history", ["o4 o28 r35 r52 r76", "o4 r31", "r9 o28 o52"])
+def test_a_cluster_that_has_stopped_saving_is_no_choice(history: str) -> None:
+    assert newest(backups_among(saves(history)), "s3://b/").name == saves(history)[-1]
+
+
 def test_nobody_chooses_between_unrelated_clusters() -> None:
     names = [name(OURS, 1), name(RESTORED, 2), name(FOREIGN, 3)]
     with pytest.raises(CommandError, match="2 unrelated clusters") as refusal:

@@ -21,6 +21,8 @@ _REVISION_MAX: Final = 2**53
 """A restore never raises the revision above this, so `highest` ignores backups whose names have a revision this
 high."""
 _CLUSTERS_SHOWN: Final = 5
+_DAILY_GAP: Final = timedelta(hours=26)
+"""The longest time between two backups of the daily timer, with its random delay and a change of daylight saving."""
 _SAME_ROUND: Final = timedelta(hours=1)
 """Backups whose timestamps are at most this far apart may have been saved at the same moment by hosts with skewed
 clocks. S3 rejects a host whose clock is off by more than 15 minutes."""
@@ -59,7 +61,7 @@ def backups_among(names: Iterable[str]) -> list[Named]:
 def newest(backups: Sequence[Named], folder: str) -> Named:
     """Return the newest of `backups`, which must be sorted oldest first.
 
-    Raises `CommandError` if there are none, or if they belong to several unrelated clusters.
+    Raises `CommandError` if there are none, or if the newest may be of another cluster than the user means.
     """
     if not backups:
         hint = "to use a backup with another name, give the full URL of that file"
@@ -69,10 +71,29 @@ def newest(backups: Sequence[Named], folder: str) -> Named:
         if not any(map(one.is_kin, of_each)):
             of_each.append(one)
     if len(of_each) > 1:
-        listed = ", ".join(folder + one.name for one in of_each[:_CLUSTERS_SHOWN])
-        text = f"{folder} contains backups of {len(of_each)} unrelated clusters, so give the full URL of one backup"
-        raise CommandError(text, hint=f"the newest backups of these clusters are {listed}")
+        raise _ambiguous(folder, of_each, "unrelated clusters")
+    if len(in_use := _in_use(backups)) > 1:
+        raise _ambiguous(folder, in_use, "related clusters, one of which may be a practice restore")
     return backups[-1]
+
+
+def _in_use(backups: Sequence[Named]) -> list[Named]:
+    """Return the last backup of each cluster that the newest backup's cluster has not clearly replaced, newest first.
+
+    A practice restore is related to its original, just as a real one is. The difference is that its original goes on
+    saving. So a cluster counts as replaced only if it has saved nothing since the newest cluster began to, and has
+    missed a daily backup.
+    """
+    last = backups[-1]
+    first = next(one for one in backups if one.cluster_id == last.cluster_id)
+    since = min(first.made_at, last.made_at - _DAILY_GAP)
+    return sorted({one.cluster_id: one for one in backups if one.made_at >= since}.values(), reverse=True)
+
+
+def _ambiguous(folder: str, of_each: Sequence[Named], what: str) -> CommandError:
+    listed = ", ".join(folder + one.name for one in of_each[:_CLUSTERS_SHOWN])
+    text = f"{folder} contains backups of {len(of_each)} {what}, so give the full URL of one backup"
+    return CommandError(text, hint=f"the newest backups of these clusters are {listed}")
 
 
 def highest(backups: Sequence[Named], name: str) -> Named | None:
