@@ -378,7 +378,7 @@ def test_finish_names_the_old_members_and_announces_only_what_happens(
         node.release = f"0.{knows}.1"
     status, said, stderr = fake.coord("finish")
     first, meaning = said.splitlines()
-    assert (status, first.startswith(f"cluster version {known[0]} (coord ")) == (0, True)
+    assert (status, first.startswith(f"cluster version {known[0]} (coord ")) == (1 if named else 0, True)
     assert [name for name, node in fake.nodes.items() if f"{name} (coord {node.release})" in stderr] == named
     assert ("kept down" in stderr) == bool(named)
     assert ("compare their data" in stderr) == ("can no longer run" in meaning) == rises
