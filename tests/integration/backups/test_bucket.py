@@ -354,7 +354,7 @@ def test_a_program_lives_through_a_restore_from_the_bucket(hosts: list[Host], tm
     subprocess.run(command_of_unit(tmp_path, BACKUP_URL=folder), check=True, timeout=WAIT_S)
     # So soon, the folder looks just as it would after a practice restore.
     status, said = run("snapshot", "diff", folder, f"--profile={host.profile}")
-    assert (status, "2 related clusters" in said) == (1, True), said
+    assert (status, "2 related clusters" in said) == (2, True), said
     restored, _ = re.findall(r"s3://\S+\.snapshot", said)
     assert "0 changed" in run("snapshot", "diff", restored, f"--profile={host.profile}")[1]
 
