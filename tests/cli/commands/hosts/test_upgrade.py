@@ -386,6 +386,12 @@ def test_finish_names_the_old_members_and_announces_only_what_happens(
     assert list(json.loads(fake.coord("finish -w json")[1])) == ["cluster_version", "release", "meaning"]
 
 
+def test_a_member_of_an_older_release_is_no_failure_of_lower(fake: FakeCluster) -> None:
+    for node, knows in zip(fake.nodes.values(), (NEWEST, NEWEST + 1, NEWEST + 1), strict=True):
+        node.versions = [NEWEST, knows, NEWEST, -1]
+    assert fake.coord("lower --to 1.0")[0] == 0
+
+
 @pytest.mark.parametrize("current", [5, 6])
 def test_a_finish_that_a_newer_leader_refuses_announces_no_comparison(
     fake: FakeCluster, monkeypatch: pytest.MonkeyPatch, current: int
