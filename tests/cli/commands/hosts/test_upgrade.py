@@ -378,12 +378,18 @@ def test_finish_names_the_old_members_and_announces_only_what_happens(
         node.release = f"0.{knows}.1"
     status, said, stderr = fake.coord("finish")
     first, meaning = said.splitlines()
-    assert (status, first.startswith(f"cluster version {known[0]} (coord ")) == (0, True)
+    assert (status, first.startswith(f"cluster version {known[0]} (coord ")) == (1 if named else 0, True)
     assert [name for name, node in fake.nodes.items() if f"{name} (coord {node.release})" in stderr] == named
     assert ("kept down" in stderr) == bool(named)
     assert ("compare their data" in stderr) == ("can no longer run" in meaning) == rises
     assert ("nothing was changed" in meaning) != rises
     assert list(json.loads(fake.coord("finish -w json")[1])) == ["cluster_version", "release", "meaning"]
+
+
+def test_a_member_of_an_older_release_is_no_failure_of_lower(fake: FakeCluster) -> None:
+    for node, knows in zip(fake.nodes.values(), (NEWEST, NEWEST + 1, NEWEST + 1), strict=True):
+        node.versions = [NEWEST, knows, NEWEST, -1]
+    assert fake.coord("lower --to 1.0")[0] == 0
 
 
 @pytest.mark.parametrize("current", [5, 6])
