@@ -19,8 +19,8 @@ def full_in(seconds, ns=0):
 
 
 def test_the_stored_form():
-    assert key_of(prefix_of(b"mail"), b"") == b"mail/bucket/00000000-"
-    assert key_of(prefix_of(b"mail"), b"123456789") == b"mail/bucket/cbf43926-123456789"
+    assert key_of(prefix_of(b"mail"), b"", 0.25) == b"mail/bucket/00000000-/0.25s"
+    assert key_of(prefix_of(b"mail"), b"123456789", 1e9) == b"mail/bucket/cbf43926-123456789/1000000000s"
     assert spend(None, 0, [(ONE, 0)])[0] == b"0000000010000000000"
     assert len(spend(None, NOW, [(Price.of(1, 10**9, 1), 0)])[0]) == 19
 

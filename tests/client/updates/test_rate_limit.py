@@ -19,7 +19,7 @@ from tests.client.recipes.async_rig import ONE, run_scenario
 from tests.client.updates.rig import before_write, delay, gather, requests_of
 
 PREFIX = b"r/bucket/"
-KEY = key_of(PREFIX, b"")
+KEY = key_of(PREFIX, b"", 100)
 FULL = b"0" * 19
 BUSY = b"9" * 19
 
@@ -251,7 +251,7 @@ async def test_without_space_a_new_bucket_sweeps_four_round_the_end(network, cli
     await client.put_many({**{PREFIX + b"%d" % number: FULL for number in range(5)}, PREFIX + b"z": BUSY})
     before_write(client, 1, partial(fail, no_space()))
     assert await refusal(client, key="123456789") == 0
-    assert await keys(client) == [PREFIX + b"3", PREFIX + b"4", key_of(PREFIX, b"123456789"), PREFIX + b"z"]
+    assert await keys(client) == [PREFIX + b"3", PREFIX + b"4", key_of(PREFIX, b"123456789", 100), PREFIX + b"z"]
 
 
 @scenario()
@@ -356,3 +356,18 @@ async def test_a_late_answer_about_the_time_refuses_no_call_below_the_limit(netw
     client._driver.send = late
     await refusal(client)
     assert [await refusal(one, 1000, 0.1, key="quick") for one in (other, client)] == [0, 0]
+
+
+@scenario()
+async def test_limits_of_two_periods_hold_under_one_name(network, client):
+    admitted = []
+    for _ in range(10):
+        admitted.append(sum([not (await refusal(client, 2, 1) or await refusal(client, 5, 3600)) for _ in range(4)]))
+        await trio.sleep(1)
+    assert admitted == [2, 2, 1] + [0] * 7
+
+
+@scenario()
+async def test_a_changed_limit_does_not_refill_the_bucket(network, client):
+    assert await refusal(client, 10, cost=10) == 0
+    assert await refusal(client, 20) == 5

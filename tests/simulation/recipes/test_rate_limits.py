@@ -75,7 +75,7 @@ def test_a_full_quota_makes_room_for_a_new_bucket_if_one_is_idle():
                 await refusal(client, key="last")
             await trio.sleep(11)
             assert await refusal(client, key="last") == 0
-            assert await keys(client) == [key_of(PREFIX, b"last")]
+            assert await keys(client) == [key_of(PREFIX, b"last", 100)]
 
     play(scenario, size=1, founds_newest=True)
 

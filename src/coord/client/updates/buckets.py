@@ -55,9 +55,13 @@ def prefix_of(name: bytes) -> bytes:
     return name + b"/bucket/"
 
 
-def key_of(prefix: bytes, key: bytes) -> bytes:
-    """Return a bucket's key. The checksum scatters the keys, so sweeps find old buckets in any order of new ones."""
-    return b"%s%08x-%s" % (prefix, crc32(key), key)
+def key_of(prefix: bytes, key: bytes, period_s: float) -> bytes:
+    """Return a bucket's key. The checksum scatters the keys, so sweeps find old buckets in any order of new ones.
+
+    Each period has a bucket of its own, because a short period would take the value of a long one for a wrong clock's.
+    The limit is no part of the key, or a program that adjusts its limit would get a full bucket at each change.
+    """
+    return b"%s%08x-%s/%.12gs" % (prefix, crc32(key), key, period_s)
 
 
 def full_at_ns(stored: bytes | None) -> int | None:
@@ -82,7 +86,7 @@ def spend(
     value = None
     verdicts = []
     for price, wait_s in calls:
-        # No booking reaches this far. A leader with a wrong clock has left the value, or a longer period has.
+        # No booking reaches this far. A leader with a wrong clock has left the value.
         is_void = full_at > now_ns + price.period_ns + _WRONG_CLOCK_NS
         after = (now_ns if is_void else full_at) + price.cost_ns
         due_in_s = (after - price.period_ns - now_ns) / NS_PER_S
