@@ -73,6 +73,28 @@ async def a_late_put_of_a_child_task_is_fenced(cluster: Cluster) -> None:
     assert pair.value == b"next", "the former holder has overwritten the next one"
 
 
+async def a_write_in_an_inner_block_is_fenced_by_the_outer_lock(cluster: Cluster) -> None:
+    """The put is on its way while somebody deletes only the outer lock's key, and the next holder writes."""
+    async with cluster.client(HOLDER) as client, cluster.client() as other, trio.open_nursery() as outside:
+
+        async def take_over(key: bytes) -> None:
+            await other.delete(key)
+            async with other.lock(LOCK):
+                await other.put("effect", b"next")
+
+        with suppress(LockLost):
+            async with client.lock(LOCK) as outer, client.lock("inner"):
+                await cluster.advance(1.0)
+                for name in cluster.names:
+                    cluster.slow(HOLDER, name, 0.8)
+                outside.start_soon(take_over, outer.key)
+                await client.put("effect", b"late")
+        await cluster.advance(3.0)
+        pair = await other.get("effect")
+    assert pair is not None
+    assert pair.value == b"next", "the former holder has overwritten the next one"
+
+
 async def a_release_overtakes_the_writes_of_a_task(cluster: Cluster) -> None:
     """Both writes need a lease first, so the key of the lock is gone when they arrive."""
     async with cluster.client() as client, trio.open_nursery() as nursery:
@@ -149,6 +171,7 @@ SCENARIOS: Final[dict[str, Scenario]] = {
         an_import_under_a_lock_obeys_the_quota,
         increments_under_a_lock_share_writes,
         a_late_put_of_a_child_task_is_fenced,
+        a_write_in_an_inner_block_is_fenced_by_the_outer_lock,
         a_release_overtakes_the_writes_of_a_task,
         a_lost_lock_fences_no_later_write,
         a_transaction_at_the_limit_fits_under_many_locks,

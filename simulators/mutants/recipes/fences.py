@@ -18,7 +18,7 @@ MUTANTS: Final = (
         "send the default fence as a guard",
         "an_import_under_a_lock_obeys_the_quota",
         "beyond the quota",
-        Patch(_DEFAULT, "counters, self._driver.core.max_txn_ops, ", "counters, 0, "),
+        Patch(_DEFAULT, "counters, ops_max, ", "counters, 0, "),
     ),
     _mutant(
         "share no increments under a lock",
@@ -50,10 +50,16 @@ MUTANTS: Final = (
         Patch(_DEFAULT, "            _leave_to_threads()\n", "            pass\n"),
     ),
     _mutant(
-        "send the key of every nested lock",
+        "always send the key of every nested lock",
         "a_transaction_at_the_limit_fits_under_many_locks",
         "too many operations",
         Patch(_DEFAULT, "sent = (*innermost.values(), *stopping)", "sent = blocks"),
+    ),
+    _mutant(
+        "send only the key of the innermost lock",
+        "a_write_in_an_inner_block_is_fenced_by_the_outer_lock",
+        "has overwritten",
+        Patch(_DEFAULT, " if has_spare else []", " if False else []"),
     ),
     _mutant(
         "let a forked child inherit the blocks",

@@ -13,11 +13,11 @@ def _mutant(name: str, finds: str, old: str, new: str) -> Mutant:
 
 MUTANTS: Final = (
     _mutant("put an item whatever its condition", "has the orders", "unused + when", "unused"),
-    _mutant("put an item without its fences", "an effect of fence", "fence=fences", "fence=None"),
+    _mutant("put an item without its fences", "an effect of fence", "request, fences, ", "request, None, "),
     _mutant(
         "write a put's `then` after its item",
         "not written together",
-        "answer = yield from ask_once(requests.txn(unused + when, writes + then, orelse, fence=fences))",
+        "answer = yield from ask_once(requests.fenced(request, fences, may_guard=not (when or then)))",
         "answer = yield from ask_once(requests.txn(unused + when, writes, orelse, fence=fences))\n"
         "            if answer.succeeded:\n"
         "                yield from ask_once(requests.txn([], then, []))",

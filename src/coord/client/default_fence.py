@@ -25,6 +25,8 @@ Given = Fences | Literal[False] | None
 """What a program gives as `fence=`. None means the default, and False means no fence."""
 _CROWD: Final = 1000
 """If an event loop has more contexts than this, the blocks that are lost together share one pass over them."""
+_ALL_KEYS_MAX: Final = 8
+"""The cluster checks all keys of a write's blocks if there are at most this many. More would slow down each write."""
 
 
 class AnyDriver(Protocol):
@@ -57,7 +59,7 @@ class FencedBlock:
         self.driver = weakref.ref(driver)
         self.holder = weakref.ref(holder)
         self.lease = lease
-        self.key = holder.key_fences[0]
+        self.keys = holder.key_fences
         self.counter = counter
         self.has_ended = False
         self.has_ended_well = False
@@ -163,7 +165,7 @@ class _Default(NamedTuple):
 
     blocks: tuple[FencedBlock, ...]
     sent: tuple[FencedBlock, ...]
-    """Those whose keys the cluster checks."""
+    """Those whose first keys the cluster checks even in a transaction that has no room for more."""
 
 
 class Fencing:
@@ -198,9 +200,8 @@ class Fencing:
         blocks = tuple(block for block in self._blocks if not block.has_ended_well)
         if not blocks:
             return None
-        # The locks of a session expire and are broken together, so one key stands for all of them. Each further key
-        # would take room from a transaction. But only the cluster knows whether a holder that was asked to stop still
-        # has its key.
+        # The locks of a session expire and are broken together, so one key stands for all of them. But only the cluster
+        # knows whether a holder that was asked to stop still has its key.
         stopping = [block for block in blocks if not block.is_held]
         innermost = {block.lease: block for block in blocks}
         for block in stopping:
@@ -209,9 +210,15 @@ class Fencing:
         counters = [block.counter for block in blocks if block.counter is not None]
         for counter in counters:
             counter.note_write()
-        first, *others = (block.key for block in sent)
+        keys = [block.keys[0] for block in sent]
+        # The other keys matter only if somebody deletes one by hand, so they must not cost a write its room.
+        # `put_many` never drops them, and its transactions need one operation more than they have keys.
+        ops_max = self._driver.core.max_txn_ops
+        every = [key for block in blocks for key in block.keys]
+        has_spare = len(keys) < len(every) <= min(_ALL_KEYS_MAX, ops_max - 1)
+        spare = [key for key in every if key not in keys] if has_spare else []
         checks = [block.check for block in blocks]
-        return AllFences(*first, others, checks, counters, self._driver.core.max_txn_ops, _Default(blocks, sent))
+        return AllFences(*keys[0], keys[1:] + spare, checks, counters, ops_max, _Default(blocks, sent), len(spare))
 
     def is_outlived(self, error: BaseException | None) -> bool:
         """Return whether a request was refused only because a block around it has ended normally since it began.
@@ -222,7 +229,7 @@ class Fencing:
         return (
             isinstance(error, FenceLost)
             and isinstance(default, _Default)
-            and any(block.has_ended_well and block.key == error.details[:2] for block in default.sent)
+            and any(block.has_ended_well and error.details[:2] in block.keys for block in default.blocks)
         )
 
     def retry(self) -> None:

@@ -76,6 +76,8 @@ class AllFences(NamedTuple):
     cluster's limit of operations. A transaction that this compare would take over the limit keeps the guard."""
     default: Hashable = None
     """For a fence that the program did not give: what identifies the blocks that it comes from."""
+    spare: int = 0
+    """How many of the last `others` are left out of a transaction that they would take over `ops_max`."""
 
     @property
     def compared(self) -> Sequence[KeyFence]:

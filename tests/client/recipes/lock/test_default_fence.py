@@ -282,7 +282,39 @@ def test_reads_and_leases_stay_as_they_are():
     run_scenario(scenario)
 
 
-def test_the_cluster_checks_one_lock_of_each_session_and_the_client_the_others():
+@each_write
+@pytest.mark.parametrize("name", ["a", "b"])
+def test_the_cluster_checks_outer_locks_and_each_of_their_names(write, name):
+    async def scenario(node, _, opened):
+        client = opened[0]
+        await client.put("k", b"0")
+        async with client.lock("a", "b"), client.lock("c"):
+            await trio.sleep(1)
+            (key,) = node.keys_below(name.encode() + b"/")
+            delete_unnoticed(node, key)
+            with pytest.raises(FenceLost):
+                await write(client)
+        assert data_of(node) == [b"0"]
+
+    run_scenario(scenario)
+
+
+@each_write
+@pytest.mark.parametrize(("names", "ops_max", "compared"), [(8, 128, 8), (9, 128, 1), (8, 8, 1)])
+def test_many_keys_of_a_session_are_not_all_compared(write, names, ops_max, compared):
+    async def scenario(node, _, opened):
+        client = opened[0]
+        async with client.lock(*(f"a{number}" for number in range(names))):
+            client._driver.core.max_txn_ops = ops_max
+            writes = recorded(node)
+            await write(client)
+            guard, (compares, *_) = writes[-1]
+            assert (guard, sum(compare[2].startswith(b"a") for compare in compares)) == (None, compared)
+
+    run_scenario(scenario)
+
+
+def test_the_client_checks_the_locks_that_a_transaction_has_no_room_for():
     async def scenario(node, _, opened):
         client = opened[0]
         sent_after_loss = None
@@ -291,9 +323,9 @@ def test_the_cluster_checks_one_lock_of_each_session_and_the_client_the_others()
                 async with client.lock("b") as outer, client.lock("c") as inner:
                     await trio.sleep(1)
                     writes = recorded(node)
-                    await client.put("k", b"1")
+                    await client.txn(when=absent(124), then=[op.put("k", b"1")])
                     ((_, (compares, *_)),) = writes
-                    assert [compare[2] for compare in compares] == [leadership.key, inner.key]
+                    assert [compare[2] for compare in compares[:-124]] == [leadership.key, inner.key]
                     with trio.move_on_after(9, shield=True):
                         await client.delete(outer.key)
                         await trio.sleep(1)

@@ -190,6 +190,17 @@ def test_no_size_of_transaction_turns_the_fence_into_a_guard(part, is_given):
     run_scenario(scenario)
 
 
+def test_nested_locks_of_a_session_take_no_room_from_a_large_put():
+    async def scenario(node, _, opened):
+        async with AsyncExitStack() as stack:
+            await hold(stack, opened[0], 8)
+            writes = recorded(node)
+            assert await opened[0].queue("q").put(b"a", when=[coord.version("k") == 0] * 120)
+            assert {guard is None for guard, _ in writes} == {True}
+
+    run_scenario(scenario)
+
+
 def test_the_manual_gives_the_room_under_two_fences():
     async def scenario(node, _, opened):
         async with AsyncExitStack() as stack:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import math
-import sys
 from collections.abc import Callable, Sequence
 from typing import Final, cast
 
@@ -84,12 +83,11 @@ def _put(
         if when:
             orelse.append(op.txn(when=unused))  # tells a false `when` from an id that is taken
         fences = fencing.fences
-        if fences is not None and (when or then):
+        request = requests.txn(unused + when, writes + then, orelse)
+        try:
             # Let the node refuse a transaction that has no room to compare its fences. The usual way out, a guard,
             # would give the put the allowance beyond a quota.
-            fences = fences._replace(ops_max=sys.maxsize)
-        try:
-            answer = yield from ask_once(requests.txn(unused + when, writes + then, orelse, fence=fences))
+            answer = yield from ask_once(requests.fenced(request, fences, may_guard=not (when or then)))
         except FenceLost as error:
             if not fencing.is_outlived(error):
                 raise
