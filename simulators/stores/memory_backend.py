@@ -34,7 +34,7 @@ class MemoryBackend:
         try:
             return self.records[(revision, sub)]
         except KeyError:
-            raise DamageError(f"no record at {revision}/{sub}") from None
+            raise self.missing(revision, sub) from None
 
     def read_many(self, positions: Sequence[Position]) -> list[bytes]:
         """Return records. Raises `DamageError` if one is missing."""
@@ -58,6 +58,10 @@ class MemoryBackend:
             if revision > last:
                 return
             yield revision, sub, self.records[(revision, sub)]
+
+    def missing(self, revision: int, sub: int) -> DamageError:
+        """Return the error for a missing record."""
+        return DamageError(f"no record at {revision}/{sub}")
 
     def check_record_count(self, found: int) -> None:
         """Memory loses nothing."""

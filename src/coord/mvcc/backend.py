@@ -10,6 +10,8 @@ from collections.abc import Iterable, Iterator, Sequence
 from enum import StrEnum
 from typing import Protocol
 
+from coord.errors import DamageError
+
 Position = tuple[int, int]
 """`(revision, sub)` of a record. `sub` counts the changes within a revision from 0."""
 
@@ -77,6 +79,9 @@ class Backend(Protocol):
 
         Do not await while iterating. The scan is lazy, so stopping early costs nothing.
         """
+
+    def missing(self, revision: int, sub: int) -> DamageError:
+        """Return the error for a record that a scan should have found."""
 
     def check_record_count(self, found: int) -> None:
         """Raise `DamageError` if the store should hold more records than the `found` that a full scan returned."""

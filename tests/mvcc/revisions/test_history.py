@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from coord.codec import encode
+from coord.errors import DamageError
 from coord.mvcc.records import decode_record, encode_record, encode_tombstone
 from coord.mvcc.revisions import history
 from tests.mvcc.rig import DELETE, GRANT, TXN, Rig, run
@@ -85,3 +86,34 @@ def test_history_stops_at_a_revision_that_is_too_large() -> None:
     found = list(rig.machine.history(1, rig.machine.revision, with_previous=False, count=3))
     assert [(revision, len(events)) for revision, events in found] == [(2, 3), (3, 3), (4, 2), (5, 0)]
     assert {previous for _, events in found for *_, previous in events} == {None}
+
+
+def three_revisions_without(*lost: tuple[int, int]) -> Rig:
+    rig = Rig()
+    for count in (1, 3, 1):
+        rig.txn([], [[1, [b"%d" % number, b""]] for number in range(count)])
+    rig.backend.remove(lost)
+    return rig
+
+
+@pytest.mark.parametrize("lost", [[(2, 0)], [(3, 0)], [(3, 1)], [(3, 0), (3, 1), (3, 2)], [(4, 0)]])
+def test_history_stops_before_a_revision_that_has_lost_a_record(lost: list[tuple[int, int]]) -> None:
+    revision, sub = lost[0]
+    seen: list[tuple[int, object]] = []
+    with pytest.raises(DamageError, match=f"no record at {revision}/{sub}"):
+        seen.extend(three_revisions_without(*lost).machine.history(1, 4))
+    assert all(one < revision for one, _ in seen)
+
+
+def test_a_scan_checks_from_its_start_and_only_above_the_compacted_revision() -> None:
+    backend = three_revisions_without((3, 1)).backend
+
+    def positions(start: tuple[int, int], last: int, compact_revision: int) -> list[tuple[int, int]]:
+        return [item[:2] for item in history.scan_unbroken(backend, start, last, compact_revision)]
+
+    assert positions((3, 2), 4, 0) == [(3, 2), (4, 0)]
+    assert positions((1, 0), 4, 3) == [(2, 0), (3, 0), (3, 2), (4, 0)]
+    assert positions((1, 0), 1, 0) == positions((99, 0), 99, 99) == []
+    for start in ((3, 0), (3, 1)):
+        with pytest.raises(DamageError, match="no record at 3/1"):
+            positions(start, 3, 2)

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 import trio
 
-from coord.errors import ApiError
+from coord.errors import ApiError, DamageError
 from coord.mvcc.index.key_index import KeyIndex
 from coord.mvcc.index.watch_index import WatchIndex
 from coord.mvcc.machine import StateMachine
@@ -297,3 +297,23 @@ def test_finding_a_large_revision_counts_as_work(monkeypatch: pytest.MonkeyPatch
         assert [revisions(client, one) for one in ids] == [list(range(start, 8)) for start in range(2, 8)]
 
     play(scenario)
+
+
+@pytest.mark.parametrize(("count", "lost", "key"), [(3, 1, b"k1"), (100, 90, b"k90"), (100, 90, b"")])
+def test_a_watch_does_not_skip_a_record_that_the_store_has_lost(
+    count: int, lost: int, key: bytes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The cases are a scan, the search of a large revision, and its fragments."""
+    monkeypatch.setattr("coord.node.watches.unsynced.WATCH_REVISION_RECORDS_MAX", 20)
+    monkeypatch.setattr("coord.node.watches.revision_scan._STEP", 10)
+
+    async def scenario(host: SimHost, node: Node) -> None:
+        client = SimClient(node)
+        await put_at_once(client, [b"k%d" % number for number in range(count)])
+        node.machine.backend.remove([(2, lost)])
+        await watch(client, key or b"k", b"" if key else b"l", 2)
+        await trio.sleep(1)
+
+    error = pytest.RaisesExc(DamageError, match=rf"missing record 2\.{lost},.*this member's data is corrupt")
+    with pytest.RaisesGroup(error, flatten_subgroups=True, allow_unwrapped=True):
+        play(scenario)

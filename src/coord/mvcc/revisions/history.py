@@ -22,14 +22,37 @@ _PUT: Final = int(EventType.PUT)
 _DELETE: Final = int(EventType.DELETE)
 
 
-def read_slice(backend: Backend, start: Position, last: int, count: int) -> tuple[list[Stored], Position | None]:
-    """Return about `count` records from `start` to the end of revision `last`, and the position of the next if any.
+def scan_unbroken(backend: Backend, start: Position, last: int, compact_revision: int) -> Iterator[Stored]:
+    """Yield the records from `start` to the end of revision `last`. Raises `DamageError` at a gap.
+
+    A damaged page can lose records without failing a checksum. But above the compacted revision, each revision has
+    records that are numbered from 0, because every jump of the revision compacts. Only the loss of the last few records
+    of a revision cannot be seen, since their number is not stored.
+    """
+    # The first write has revision 2.
+    first, sub = max(start, (compact_revision + 1, 0), (2, 0))
+    current = first if sub else first - 1
+    for item in backend.scan(start[0], last, start[1]):
+        if (revision := item[0]) >= first:
+            if revision != current:
+                current += 1
+                sub = 0
+            if revision != current or item[1] != sub:
+                raise backend.missing(current, sub)
+            sub += 1
+        yield item
+    if current < last:
+        raise backend.missing(current + 1, 0)
+
+
+def read_slice(records: Iterable[Stored], count: int) -> tuple[list[Stored], Position | None]:
+    """Return about the first `count` records of a scan, and the position of the next if any.
 
     A large record counts once for each KiB. S39: a revision can have any size, so a slice may end within one.
     """
     found: list[Stored] = []
     weight = 0
-    for item in backend.scan(start[0], last, start[1]):
+    for item in records:
         if weight >= count:
             return found, item[:2]
         found.append(item)
@@ -41,7 +64,7 @@ def slices(backend: Backend, first: int, last: int, count: int) -> Iterator[list
     """Yield the records of the revisions `first … last` in slices. The store may change between two of them."""
     start: Position | None = (first, 0)
     while start is not None:
-        found, start = read_slice(backend, start, last, count)
+        found, start = read_slice(backend.scan(start[0], last, start[1]), count)
         yield found
 
 

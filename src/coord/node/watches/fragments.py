@@ -101,7 +101,7 @@ class FragmentCache:
         revision = query.revision
         last = query.span[1]
         count = min(WATCH_SLICE_RECORDS, last - sub + 1)
-        records, after = read_slice(delivery.machine.backend, (revision, sub), revision, count)
+        records, after = read_slice(delivery.machine.past_records((revision, sub), revision), count)
         delivery.work += len(records)
         start, end = interval(*query.keys)
         records = [one for one in records if start <= (key := key_of(one[2])) and (end is None or key < end)]

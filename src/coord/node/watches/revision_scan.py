@@ -7,8 +7,9 @@ from typing import Final
 
 from coord.codec import head_at
 from coord.limits import WATCH_SLICE_RECORDS
-from coord.mvcc.backend import Backend, Position
+from coord.mvcc.backend import Position
 from coord.mvcc.index.watch_index import WatchIndex
+from coord.mvcc.machine import StateMachine
 from coord.mvcc.revisions.history import read_slice
 from coord.mvcc.slicing import Steps
 from coord.node.watches.watcher import Watch
@@ -26,7 +27,7 @@ This keeps the cost from growing with events times ranges, and lets the scan sto
 _STEP: Final = 4 * WATCH_SLICE_RECORDS
 
 
-def find_spans(backend: Backend, revision: int, watches: Sequence[Watch]) -> Steps[dict[Keys, Span]]:
+def find_spans(machine: StateMachine, revision: int, watches: Sequence[Watch]) -> Steps[dict[Keys, Span]]:
     """Find where in a large revision each watched key range has events. Yields every few milliseconds."""
     index: WatchIndex[Keys] = WatchIndex()
     hits: dict[Keys, int] = {}
@@ -40,7 +41,7 @@ def find_spans(backend: Backend, revision: int, watches: Sequence[Watch]) -> Ste
     start: Position | None = (revision, 0)
     matches = 0
     while start is not None and hits:
-        records, start = read_slice(backend, start, revision, _STEP)
+        records, start = read_slice(machine.past_records(start, revision), _STEP)
         for _, sub, record in records:
             for keys in index.match(key_of(record)):
                 hits[keys] += 1

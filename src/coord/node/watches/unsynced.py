@@ -243,7 +243,7 @@ class UnsyncedWatchers:
         if revision < compact_revision:
             self._scan(watches)
             return
-        spans = yield from find_spans(self.machine.backend, revision, watches)
+        spans = yield from find_spans(self.machine, revision, watches)
         while watches:
             watch = watches.pop()
             if watch in self._watches.get(watch.sink, ()):

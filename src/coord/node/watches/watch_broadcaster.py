@@ -433,7 +433,7 @@ class WatchBroadcaster(Part):
             watches += [
                 one for one in watch_set.watches.values() if not one.is_unsynced and one.next_revision <= revision
             ]
-        spans = yield from find_spans(self.machine.backend, revision, watches)
+        spans = yield from find_spans(self.machine, revision, watches)
         while watches:
             watch = watches.pop()
             if watch.is_open and (span := spans.get((watch.key, watch.range_end))) is not None:
