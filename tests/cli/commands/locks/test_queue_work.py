@@ -318,8 +318,9 @@ def test_other_commands_name_a_guardian_that_cannot_start_and_leave_the_work_to_
     assert not (team.directory / "ran").exists()
     assert run_here(words, team.environ)[0] == 0
     assert (team.directory / "ran").exists()
-    if line == "once NAME --id=a":
-        assert [run.error for run in team.client.runs(team.name)] == ["", "not started"]
+    if line.startswith("once"):
+        runs = [(run.status, run.error) for run in team.client.runs(team.name)]
+        assert runs == [("succeeded", ""), ("failed", "not started")]
 
 
 def test_the_worker_outlasts_a_broken_profile_and_goes_on_as_another_user(team, profiles):

@@ -402,6 +402,8 @@ def test_a_cancellation_that_comes_with_the_answer_does_not_use_up_an_id(monkeyp
                 patch.setattr(session._pool.key_watchers, "add", lambda _: scope.cancel())
                 await session.once("j", idle, id="v1", at_most_once=True)
             assert await session.once("j", lambda _: opened[0].get("k"), id="v1", at_most_once=True)
+        runs = [(run.status, run.error) for run in await opened[0].runs("j")]
+        assert runs == [("succeeded", ""), ("failed", "not started")]
 
     run_scenario(scenario)
 

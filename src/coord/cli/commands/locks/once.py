@@ -17,7 +17,7 @@ from coord.cli.guardian.launcher import GuardianFailed, check_executable
 from coord.cli.signals import TTL, Interrupted, interrupted_waiting, interruptible, ttl_of
 from coord.cli.stdio import show_message
 from coord.cli.waiting import holding
-from coord.client.recipes.jobs.caller import AlreadyDone, Caller, caller_of, class_name, job_of
+from coord.client.recipes.jobs.caller import NOT_STARTED, AlreadyDone, Caller, caller_of, class_name, job_of
 from coord.client.recipes.jobs.periods import Every
 from coord.client.recipes.jobs.run import BlockingRun
 from coord.client.recipes.lock.lock import AcquirableLock
@@ -113,7 +113,7 @@ def _describe(error: BaseException) -> str:
     if isinstance(error, Stopped):
         return error.signal_name
     if isinstance(error, GuardianFailed):
-        return "not started"
+        return NOT_STARTED
     return f"exit status {error.status}" if isinstance(error, CommandError) else class_name(error)
 
 

@@ -42,6 +42,8 @@ from coord.errors import CoordError, FenceLost, OutOfRange, PermissionDenied, Re
 from coord.protocol.locks import LockKind
 from coord.types import KeyValue, SortOrder, SortTarget
 
+NOT_STARTED: Final = "not started"
+"""The error of a run whose work never began."""
 RUNS_KEPT: Final = 20
 PERIODS_KEPT: Final = 100
 IDS_KEPT: Final = 10_000
@@ -265,15 +267,20 @@ class Caller(Work):
         return True
 
     def withdraw(self) -> None:
-        """For an at-most-once job, make `leave` delete the record of this run, so that another caller can run it.
+        """For an at-most-once job, make `leave` delete the mark of this run, so that another caller can run it.
 
         Call this only while the work has not started.
         """
-        if self.job.at_most_once:
-            # Delete this caller's lock key in the same transaction as the run's record (`mark`). A delayed write of
-            # that record is fenced by the lock key, and so cannot re-create it afterwards. Deletes succeed even when
-            # the store is full.
-            self.unrecorded = [op.delete(self.job.mark), op.delete(self.key)]
+        if not self.job.at_most_once:
+            return
+        # Delete this caller's lock key in the same transaction as the run's record (`mark`). A delayed write of that
+        # record is fenced by the lock key, and so cannot re-create it afterwards.
+        self.unrecorded = [op.delete(self.job.mark), op.delete(self.key)]
+        # The list of runs would show this one as lost, as if its work might have been done. Correct that only once the
+        # start is recorded: a full store that has refused the start would refuse this put too, but never a delete.
+        if self.completion.began is not None:
+            self._runs[0] = evolve(self._runs[0], status=FAILED, error=NOT_STARTED)
+            self.unrecorded.append(op.put(self.job.prefix + records.RUNS, marks.encode_runs(self._runs)))
 
     def note_outcome(self, error: BaseException | None) -> None:
         """Prepare the writes that record how the run ended, unless the run was withdrawn or already has an outcome."""
