@@ -13,6 +13,7 @@ import sys
 from collections.abc import Mapping, Sequence, Set
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, suppress
 from dataclasses import is_dataclass
+from difflib import get_close_matches
 from inspect import Parameter, formatannotation, signature
 from os import PathLike
 from pathlib import Path
@@ -35,7 +36,7 @@ from attrs import frozen, has
 
 from coord.client.core.retry import is_outage
 from coord.client.driver import Driver
-from coord.client.log import LOG
+from coord.client.log import LOG, show
 from coord.client.recipes.cache.contents import CATCH_UP_S, CachedRange
 from coord.client.recipes.cache.informer import BlockingInformer, Informer
 from coord.client.txn import Key, key_bytes
@@ -51,6 +52,8 @@ Model = TypeVar("Model")
 _PYDANTIC_METHOD: Final = "model_validate"
 """A pydantic model is recognized by this method, so that coord need not import or depend on pydantic."""
 _CONCRETE: Final[dict[Any, type]] = {Sequence: tuple, Mapping: dict, Set: frozenset}
+_TYPO_SIMILARITY: Final = 0.75
+"""One wrong letter in four."""
 
 
 class Schema(Generic[Model]):
@@ -209,6 +212,8 @@ class SettingsLoader(Generic[Model]):
         self._file = None if cache_file is None else CacheFile(Path(cache_file).absolute(), self.prefix)
         self._saved: dict[str, KeyValue] | None = None
         self._schema = Schema(kind)
+        self._class_name = kind.__name__
+        self._checked_keys: set[bytes] = set()
         self.is_loaded = False
         self._why_invalid = ""
         """Why the current keys are not valid settings, or empty if they are. It is kept so that each problem is logged
@@ -224,6 +229,7 @@ class SettingsLoader(Generic[Model]):
 
     def load_first(self, kvs: Mapping[bytes, KeyValue]) -> None:
         """Load the first settings. Raises `ValueError` if they are invalid."""
+        self._report_typos(kvs)
         try:
             self.current = self._read(kvs)
         except ValueError as error:
@@ -255,6 +261,21 @@ class SettingsLoader(Generic[Model]):
         self.is_loaded = True
         return True
 
+    def _report_typos(self, kvs: Mapping[bytes, KeyValue]) -> None:
+        """Warn once of each key that is no field, but resembles one. Other keys may be for another class or release."""
+        fields = self._schema.hints
+        keys = set(kvs)
+        for key in sorted(keys - self._checked_keys):
+            name = key.removeprefix(self.prefix).decode(errors="backslashreplace")
+            if name in fields or "/" in name or not name.isprintable():
+                continue
+            if similar := get_close_matches(name.lower(), fields, 1, _TYPO_SIMILARITY):
+                show(
+                    f"the key {self.prefix_text}{name} is ignored, because {self._class_name} has no such field: did "
+                    f"you mean {self.prefix_text}{similar[0]}?"
+                )
+        self._checked_keys = keys
+
     def _save(self, kvs: Mapping[bytes, KeyValue]) -> None:
         if self._file is None:
             return
@@ -270,6 +291,7 @@ class SettingsLoader(Generic[Model]):
         if not cached.state.was_read:
             return False
         kvs = cached.kvs
+        self._report_typos(kvs)
         try:
             found = self._read(kvs)
             why_invalid = ""

@@ -88,6 +88,26 @@ def test_invalid_settings_change_nothing_and_are_logged_once(caplog: pytest.LogC
     run(test)
 
 
+def test_a_key_that_resembles_a_field_is_logged_once(caplog: pytest.LogCaptureFixture) -> None:
+    async def test(nursery: trio.Nursery) -> None:
+        network = a_network(nursery, ONE)
+        node = network.nodes[ONE]
+        for name in (b"rate", b"color", b"of_a_later_release", b"rate/a", b"colour_of_text", b"\xff", b"rate\n"):
+            node.put(b"api/" + name, b"5")
+        async with a_client(network) as client, limits(client) as settings:
+            assert len(caplog.messages) == 1
+            for _ in range(2):
+                node.put(b"api/RATE", b"6")
+                await run_until_idle()
+            assert settings.current == Limits(5)
+
+    run(test)
+    assert caplog.messages == [
+        "the key api/color is ignored, because Limits has no such field: did you mean api/colour?",
+        "the key api/RATE is ignored, because Limits has no such field: did you mean api/rate?",
+    ]
+
+
 def test_invalid_settings_at_the_start_are_an_error() -> None:
     async def test(nursery: trio.Nursery) -> None:
         network = a_network(nursery, ONE)
