@@ -92,10 +92,19 @@ def test_a_key_that_resembles_a_field_is_logged_once(caplog: pytest.LogCaptureFi
     async def test(nursery: trio.Nursery) -> None:
         network = a_network(nursery, ONE)
         node = network.nodes[ONE]
-        for name in (b"rate", b"color", b"of_a_later_release", b"rate/a", b"colour_of_text", b"\xff", b"rate\n"):
+        for name in (
+            b"rate",
+            b"rote",
+            b"color",
+            b"of_a_later_release",
+            b"rate/a",
+            b"colour_of_text",
+            b"\xff",
+            b"rate\n",
+        ):
             node.put(b"api/" + name, b"5")
         async with a_client(network) as client, limits(client) as settings:
-            assert len(caplog.messages) == 1
+            assert len(caplog.messages) == 2
             for _ in range(2):
                 node.put(b"api/RATE", b"6")
                 await run_until_idle()
@@ -104,6 +113,7 @@ def test_a_key_that_resembles_a_field_is_logged_once(caplog: pytest.LogCaptureFi
     run(test)
     assert caplog.messages == [
         "the key api/color is ignored, because Limits has no such field: did you mean api/colour?",
+        "the key api/rote is ignored, because Limits has no such field: did you mean api/rate?",
         "the key api/RATE is ignored, because Limits has no such field: did you mean api/rate?",
     ]
 

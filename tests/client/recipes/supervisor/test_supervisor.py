@@ -11,7 +11,7 @@ from itertools import count, pairwise
 import pytest
 import trio
 
-from coord.errors import LockTimeout, OutOfRange, Unavailable
+from coord.errors import LockTimeout, OutOfRange, Unavailable, no_space
 from tests.client.recipes.async_rig import ONE, run_scenario
 from tests.client.recipes.machine_node import MachineNode
 from tests.client.recipes.supervisor.messages import without_ids
@@ -395,15 +395,37 @@ def test_a_stop_as_a_run_begins_does_not_use_up_its_period(set_date):
     assert turns
 
 
-def test_a_cancellation_that_comes_with_the_answer_does_not_use_up_an_id(monkeypatch):
+def test_a_start_in_doubt_is_withdrawn_by_deletes_which_a_full_store_accepts():
+    async def scenario(node, network, opened):
+        guarded = node.guarded
+
+        def fill_after_start(guard, code, arguments):
+            if "j/once/runs" not in repr(arguments):
+                return guarded(guard, code, arguments)
+            if scope.cancel_called:
+                raise no_space()
+            scope.cancel()
+            return guarded(guard, code, arguments)
+
+        async with opened[0].session() as session:
+            node.guarded = fill_after_start
+            with trio.CancelScope() as scope:
+                await session.once("j", idle, id="v1", at_most_once=True)
+            assert node.keys_below(b"j/once/id/") == []
+
+    run_scenario(scenario)
+
+
+@pytest.mark.parametrize(("at_most_once", "error"), [(True, "not started"), (False, "Cancelled")])
+def test_a_cancellation_that_comes_with_the_answer_does_not_use_up_an_id(at_most_once, error, monkeypatch):
     async def scenario(node, network, opened):
         async with opened[0].session() as session:
             with trio.CancelScope() as scope, monkeypatch.context() as patch:
                 patch.setattr(session._pool.key_watchers, "add", lambda _: scope.cancel())
-                await session.once("j", idle, id="v1", at_most_once=True)
-            assert await session.once("j", lambda _: opened[0].get("k"), id="v1", at_most_once=True)
-        runs = [(run.status, run.error) for run in await opened[0].runs("j")]
-        assert runs == [("succeeded", ""), ("failed", "not started")]
+                await session.once("j", idle, id="v1", at_most_once=at_most_once)
+            assert await session.once("j", lambda _: opened[0].get("k"), id="v1", at_most_once=at_most_once)
+        runs = [(run.status, run.error.removesuffix("Error")) for run in await opened[0].runs("j")]
+        assert runs == [("succeeded", ""), ("failed", error)]
 
     run_scenario(scenario)
 
