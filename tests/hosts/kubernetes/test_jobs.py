@@ -4,13 +4,14 @@
 """
 
 import math
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
 
 import pytest
 
 from coord.command_base.errors import CommandError, NotYetError
 from coord.errors import FailedPrecondition, PermissionDenied, Unavailable
 from coord.hosts.kubernetes.jobs import Job
+from coord.hosts.kubernetes.teams import Teams
 from coord.node.membership.conf_change import unhealthy
 from tests.cli.runners import clean_environ, run_here
 from tests.hosts.kubernetes.fakes import FakeApi
@@ -62,6 +63,29 @@ def test_members_leave_in_one_step_before_their_pods(site, digest: str) -> None:
     site.job(size=3, digest=digest).prepare()
     assert site.cluster.removals == [(3, 4)]
     assert site.said == ["member locks-3: remove", "member locks-4: remove", "StatefulSet locks: scale to 3"]
+
+
+@pytest.mark.parametrize("step", [Job.unblock, Job.finish])
+def test_the_founding_is_recorded_after_a_quorum_and_before_the_teams(site, step, monkeypatch) -> None:
+    site.install()
+    site.api.make_pods("ready", "ready", "ready")
+    data = site.api.objects["infra/configmaps/locks"]["data"]
+    site.cluster.is_stuck = True
+    with suppress(CommandError):
+        step(site.job())
+    assert "founded" not in data, "or the first pods could never create their cluster"
+    site.cluster.is_stuck = False
+    seen = []
+    monkeypatch.setattr(Teams, "apply", lambda *_: seen.append("founded" in data) or [])
+    step(site.job())
+    assert seen == [True]
+
+
+def test_a_job_that_may_not_change_the_config_map_records_no_founding(site) -> None:
+    site.install()
+    site.api.forbidden = ("configmaps",)
+    site.job(digest="").finish()
+    assert site.said[-1].startswith("The cluster serves")
 
 
 def test_members_are_added_after_their_pods(site) -> None:

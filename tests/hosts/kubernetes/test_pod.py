@@ -41,6 +41,18 @@ def test_a_pod_without_backups_may_found_whatever_another_one_restores(tmp_path:
     assert not pod.why_not_found(1)
 
 
+def test_a_pod_without_backups_founds_no_second_cluster_but_restores_one(tmp_path: Path) -> None:
+    pod = start(tmp_path)
+    (tmp_path / "founded").write_text("true")
+    why = pod.why_not_found(1)
+    assert f"run 'kubectl -n infra cp FILE locks-1:{tmp_path}/backups/last.snapshot', and then 'helm " in why
+    assert " --set restore=locks-1/last.snapshot'" in why
+    (tmp_path / "backups/last.snapshot").write_text("whole")
+    assert "because its volume has backups" in pod.why_not_found(1)
+    (tmp_path / "restore").write_text("locks-1/last.snapshot")
+    assert trio.run(pod.try_restore, RecordingLog())
+
+
 def test_a_pod_that_cannot_read_its_backups_founds_nothing(tmp_path: Path) -> None:
     pod = start(tmp_path)
     (tmp_path / "backups").rmdir()

@@ -231,6 +231,14 @@ def test_after_the_loss_of_all_data_one_value_restores_and_only_once(site: Site)
     assert "To start with an empty cluster instead, first copy the backups out" in why
     assert not site.node.events("node.restore.started")
 
+    site.node.kill()
+    shutil.rmtree(site.place / "backups")
+    (site.place / "backups").mkdir()
+    (site.place / "restore").unlink()
+    for name, text in site.api.get("configmaps", "infra", "coord")["data"].items():
+        (site.place / name).write_text(text)
+    assert "will not create an empty cluster, because the release has had a cluster" in site.lose_data()
+
 
 def test_a_pod_beyond_the_size_waits_and_a_removed_one_can_join_again(site: Site) -> None:
     extra = site.pod("coord-1")

@@ -27,12 +27,16 @@ def reinstall() -> None:
 
     release.stop_program()
     before = kept()
-    sh(f"helm uninstall coord -n coord; {KUBECTL} wait --for=delete pods -l app.kubernetes.io/name=coord --timeout=2m")
+    _uninstall()
     with release.stranger_at_members():
         release.install()
         release.check_members()
     assert kept() == before
     release.start_program()
+
+
+def _uninstall() -> None:
+    sh(f"helm uninstall coord -n coord; {KUBECTL} wait --for=delete pods -l app.kubernetes.io/name=coord --timeout=2m")
 
 
 def most_lost() -> None:
@@ -121,10 +125,10 @@ def _revision() -> int:
 
 
 def all_lost() -> None:
-    """Lose all data, twice.
+    """Lose all data, twice, and then the backups too.
 
     All members lose their data, and wait. The command in the log restores a backup. After another loss they wait again,
-    though the value is still set.
+    though the value is still set. They also wait without their backup volumes, until the release is installed anew.
     """
     release.stop_program()
     written = release.written()
@@ -139,6 +143,13 @@ def all_lost() -> None:
     _check_restored(written)
     release.stop_program()
     _lose_all_data()
+    delete(KUBECTL, " ".join(f"pvc/data-{pod} pvc/backups-{pod} pod/{pod}" for pod in release.members()))
+    release.advice("coord-0", " cp FILE ")
+    release.advice("coord-1", " cp FILE ")
+    _check_none_gets_ready()
+    _uninstall()
+    release.install()
+    release.check_members()
 
 
 def automatic_backup() -> None:

@@ -24,7 +24,7 @@ from coord.hosts.kubernetes.ca import Cas, root_profile, texts_of, write_ca
 from coord.hosts.kubernetes.ca_secrets import CaSecrets
 from coord.hosts.kubernetes.hooks import Hooks
 from coord.hosts.kubernetes.members import Members, connect
-from coord.hosts.kubernetes.release import Release, StatefulSet
+from coord.hosts.kubernetes.release import FOUNDED, Release, StatefulSet
 from coord.hosts.kubernetes.rollout import Rollout
 from coord.hosts.kubernetes.teams import Teams
 
@@ -101,6 +101,7 @@ class Job:
             cas = self._repeat(self._settle_ca, is_hook=False)
             with self._connect(cas, is_hook=False) as members:
                 repeat(partial(self._unblock_pods, members, Wait()))
+                repeat(self._record_founding)
                 repeat(partial(evolve(self._teams, is_early=True).apply, members.client, cas.for_clients))
                 repeat(partial(self._resize, members))
         except CommandError as error:
@@ -120,6 +121,7 @@ class Job:
                 self.say(f"Warning: {warning}")
             with self._connect(cas) as members:
                 self._repeat(partial(self._restore_quorum, members))
+                self._repeat(self._record_founding)
                 # Update the teams before resizing, because a removed team must lose its access even if the resize
                 # fails.
                 problems = self._repeat(partial(self._apply_teams, members, cas, Wait(_SECRET_WAIT_S)))
@@ -200,6 +202,11 @@ class Job:
     def _unblock_pods(self, members: Members, wait: Wait) -> None:
         Rollout(self.release, self.api, self.say).unblock(self._stateful_set(), wait.waited_s)
         self._restore_quorum(members)
+
+    def _record_founding(self) -> None:
+        """Tell the pods that the release has a cluster. Call this when it has a quorum, and before a team can write."""
+        if self.values.digest:
+            self.api.patch("configmaps", self.release.namespace, self.release.name, {"data": {FOUNDED: "true"}})
 
     def _may_ca_come_with_release(self) -> bool:
         """Return True if this is a first installation and the operator's CA Secret does not exist yet.

@@ -20,7 +20,7 @@ from coord.errors import NodeError
 from coord.files.atomic_file import write_atomically
 from coord.hosts.kubernetes.advice import Advice
 from coord.hosts.kubernetes.ca import CA_CERTIFICATE, CA_KEY, MountedCa
-from coord.hosts.kubernetes.release import Release
+from coord.hosts.kubernetes.release import FOUNDED, Release
 from coord.observe.log import Log
 from coord.observe.metrics import Metrics
 from coord.server.off_loop import off_loop
@@ -62,6 +62,11 @@ class LiveValues:
     def has_long_revisions(self) -> bool:
         """True if a restore should pick its new revision on the larger scale that release 0.6 used."""
         return (self.directory / "long-revisions").exists()
+
+    @property
+    def was_founded(self) -> bool:
+        """True if the release has had a cluster. This is no chart value: the Jobs add it to the same ConfigMap."""
+        return (self.directory / FOUNDED).exists()
 
     def restore(self, pod: str) -> str:
         """Return the name of the backup that this pod shall restore, if any."""
@@ -171,6 +176,7 @@ class Pod(Platform):
         """Return why this pod must not bootstrap a new, empty cluster, or "" if it may.
 
         The backup volume belongs to this pod alone, so any backup on it is such a reason, whichever member wrote it.
+        If that volume is lost too, only the ConfigMap shows that there was a cluster.
         """
         try:
             newest = self._newest_backup()
@@ -180,7 +186,11 @@ class Pod(Platform):
                 f"{self.config.name} will not create an empty cluster, because it cannot check whether {self._backups} "
                 f"has backups: {error.strerror}"
             )
-        return why or ("" if newest is None else self._how_to_restore(newest))
+        if why:
+            return why
+        if newest is not None:
+            return self._how_to_restore(newest)
+        return self._how_to_bring_backup() if self.values.was_founded else ""
 
     def _newest_backup(self) -> Path | None:
         """Return the most recently modified backup, or None. Raises `OSError`.
@@ -202,10 +212,9 @@ class Pod(Platform):
                 # The backup file is gone, but its marker file shows that it was already restored. It has since been
                 # deleted in favor of newer backups, so no restore is pending.
                 return ""
-            copy = f"{self.release.kubectl} cp FILE {for_shell(f'{pod}:{file}')}"
             return (
                 f"{pod} does not have the backup named in the chart value 'restore'. Correct that value, or copy the "
-                f"backup there with '{copy}'"
+                f"backup there with '{self._copy_command(file)}'"
             )
         if _was_restored(file):
             return ""
@@ -213,10 +222,26 @@ class Pod(Platform):
             return f"{pod} cannot restore {name}: see the event node.restore.failed"
         return f"{pod} will restore {name} once the data directories of all members are empty"
 
+    def _copy_command(self, backup: Path) -> str:
+        return f"{self.release.kubectl} cp FILE {for_shell(f'{self.config.name}:{backup}')}"
+
+    def _restore_command(self, backup: Path) -> str:
+        helm = f"helm -n {self.release.namespace} upgrade {self.release.name} configs/chart --reuse-values"
+        return f"{helm} --set restore={self.config.name}/{for_shell(backup.name)}"
+
+    def _how_to_bring_backup(self) -> str:
+        file = self._backups / "last.snapshot"
+        return (
+            f"{self.config.name} will not create an empty cluster, because the release has had a cluster before. "
+            "Another pod's log may name a backup. To restore one from elsewhere, such as a bucket, run "
+            f"'{self._copy_command(file)}', and then '{self._restore_command(file)}'. If the values are in Git or in "
+            "another chart, set that value there. To start with an empty cluster instead, whose fencing tokens begin "
+            "again, uninstall the release, and install it again"
+        )
+
     def _how_to_restore(self, newest: Path) -> str:
         pod = self.config.name
-        helm = f"helm -n {self.release.namespace} upgrade {self.release.name} configs/chart --reuse-values"
-        steps = f"'{helm} --set restore={pod}/{for_shell(newest.name)}'"
+        steps = f"'{self._restore_command(newest)}'"
         if _was_restored(newest):
             unmark = f"{self.release.kubectl} exec {pod} -- rm {for_shell(_mark(newest))}"
             steps = f"'{unmark}', because it was restored before. Then run {steps}"

@@ -9,6 +9,9 @@ from attrs import frozen
 from coord.hosts.kubernetes.api import Api
 
 SIZE_MAX: Final = 7
+FOUNDED: Final = "founded"
+"""The key that the Jobs add to the release's ConfigMap once its cluster has served. The key outlasts all volumes, so
+empty pods can tell the loss of those from a first installation. Uninstalling deletes it with the ConfigMap."""
 
 
 @frozen
