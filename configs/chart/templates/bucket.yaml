@@ -8,10 +8,15 @@
 {{- if not (regexMatch "^(never|([0-9]+[wdhms])*0*[1-9][0-9]*[wdhms]([0-9]+[wdhms])*)?$" ($bucket.expectEvery | default "")) }}
 {{- fail "the value bucket.expectEvery must be a duration in whole numbers, such as 24h or 1h30m, or never" }}
 {{- end }}
-{{- /* The default interval is here and not in values.yaml, where --reuse-values would miss it and other schedules would get it. */}}
-{{- $daily := "0 3 * * *" }}
-{{- $schedule := $bucket.schedule | default $daily }}
-{{- $expectEvery := $bucket.expectEvery | default (eq $schedule $daily | ternary "24h" "") }}
+{{- $schedule := $bucket.schedule | default "0 3 * * *" }}
+{{- /* A schedule that restricts neither the day of the month nor the month runs each week. If it allows any weekday too, it runs each day. */}}
+{{- $fields := regexReplaceAll `\s+` (trim $schedule) " " | replace "?" "*" }}
+{{- $isDaily := regexMatch `^(@hourly|@daily|@midnight|\S+ \S+ \* \* \*)$` $fields }}
+{{- $isWeekly := regexMatch `^(@weekly|\S+ \S+ \* \* \S+)$` $fields }}
+{{- if not (or $bucket.expectEvery $isDaily $isWeekly) }}
+{{- fail "with this bucket.schedule, set bucket.expectEvery to the longest time between two runs, such as 48h, so that an alert fires when a backup is overdue. The alert cannot wait for 14 days or more: set never for such a schedule" }}
+{{- end }}
+{{- $expectEvery := $bucket.expectEvery | default (ternary "24h" "7d" $isDaily) }}
 {{- /* The pod is like those of the other Jobs. Its name differs, or their clean-up would delete a running backup. */}}
 {{- $job := include "coord.job" . | fromYaml }}
 {{- $labels := set $job.metadata.labels "app.kubernetes.io/name" (print $name "-bucket") }}
@@ -73,9 +78,7 @@ spec:
               args:
                 - {{ include "coord.argument" $bucket.url }}
                 - --keep={{ $bucket.keep | default 7 | int64 }}
-                {{- with $expectEvery }}
-                - --expect-every={{ . }}
-                {{- end }}
+                - --expect-every={{ $expectEvery }}
                 - --profile=/etc/coord-profile/profile.toml
               {{- with $bucket.secret }}
               envFrom: [{secretRef: {name: {{ quote . }}}}]

@@ -86,9 +86,13 @@ def _check_bucket() -> None:
     # With --reuse-values, the values of an older release may be missing.
     assert "'--expect-every=24h'" in str(_objects(f"{value},bucket.expectEvery=null,bucket.schedule=null")["CronJob"])
     assert "'--expect-every=never'" in str(_objects(f"{value},bucket.expectEvery=never")["CronJob"])
-    weekly = f"{value},bucket.schedule=@weekly"
-    assert "--expect-every" not in str(_objects(weekly)["CronJob"])
-    assert "'--expect-every=7d'" in str(_objects(f"{weekly},bucket.expectEvery=7d")["CronJob"])
+    for interval, schedules in (("24h", ("@hourly", "30  */6 ? * *")), ("7d", ("@weekly", "0 3 * * 1-5"))):
+        for schedule in schedules:
+            assert f"'--expect-every={interval}'" in str(_objects(f"{value},bucket.schedule='{schedule}'")["CronJob"])
+    for schedule in ("@monthly", "0 3 */2 * *", "0 3 * 1 *"):
+        rare = f"{value},bucket.schedule='{schedule}'"
+        assert "set bucket.expectEvery" in refused(f"{_RENDER} {rare}")
+        assert "'--expect-every=48h'" in str(_objects(f"{rare},bucket.expectEvery=48h")["CronJob"])
     for wrong in ("daily", "0h"):
         assert "such as 24h" in refused(f"{_RENDER} {value},bucket.expectEvery={wrong}")
     assert "rename the team" in refused(f"{_RENDER} {value},teams.bucket-backup.namespace=a/")
