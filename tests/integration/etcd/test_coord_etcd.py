@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import shlex
 import socket
 import subprocess
 import sys
@@ -11,12 +12,16 @@ from http.client import HTTPConnection
 from pathlib import Path
 
 import pytest
+from attrs import evolve
 from websockets.exceptions import InvalidStatus
 from websockets.sync.client import connect
 
 import coord
 from bench.launcher import START_TIMEOUT_S, free_port, until
 from coord.cli.main import main
+from coord.config import load
+from coord.server.start.etcd_runbooks import why_refused
+from coord.store.member_folder import data_path
 from tests.etcd.files.files import real
 
 PROGRAMS = Path(sys.executable).parent
@@ -40,6 +45,10 @@ def etcd_directory(path: Path) -> Path:
     return path
 
 
+def commands_in(message: str) -> list[str]:
+    return [line for line in message.splitlines() if line.startswith("  ")]
+
+
 @pytest.mark.parametrize("command", ["etcd", "serve"])
 def test_a_data_directory_of_etcd_is_not_touched(
     command: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
@@ -48,6 +57,34 @@ def test_a_data_directory_of_etcd_is_not_touched(
     assert main([command, f"--data-dir={tmp_path}"]) == 1
     assert "coord snapshot restore" in capsys.readouterr().err
     assert sorted(tmp_path.rglob("*")) == before
+
+
+@pytest.mark.parametrize("is_etcd", [True, False])
+def test_no_node_starts_empty_at_any_point_of_the_move(tmp_path: Path, is_etcd: bool) -> None:
+    data = etcd_directory(tmp_path / "data")
+    (data / "member/wal").mkdir()
+    (data / "member/wal/0000000000000000-0000000000000000.wal").touch()
+    config = evolve(load({"data-dir": str(data)}, {}, str), is_etcd=is_etcd)
+    refusal = why_refused(config)
+    first = commands_in("\n".join(refusal))[0]
+    assert subprocess.run(["sh", "-c", f"coord() {{ return 7; }}; {first}"], check=False).returncode == 7
+    assert why_refused(config) == refusal, "after a conversion that has failed"
+    for program, *words in map(shlex.split, first.split(" && ")):
+        assert why_refused(config)
+        assert (main(words) if program == "coord" else subprocess.call([program, *words])) == 0
+    assert not why_refused(config)
+    assert (data_path(data) / "identity").exists()
+    assert sorted(one.name for one in (tmp_path / "data.member").iterdir()) == ["snap", "wal"]
+
+
+def test_the_second_command_empties_another_member(tmp_path: Path) -> None:
+    data = etcd_directory(tmp_path / "data")
+    (data / "log").mkdir()
+    (data / "log/0000000000000000-0000000000000000.wal").touch()
+    refusal = why_refused(load({"data-dir": str(data)}, {}, str))
+    subprocess.run(["sh", "-c", commands_in("\n".join(refusal))[1]], check=True)
+    assert not list(data.iterdir())
+    assert sorted(one.name for one in (tmp_path / "data.member").iterdir()) == ["log", "snap"]
 
 
 def test_the_version_is_in_the_first_line_as_with_etcd(capsys: pytest.CaptureFixture[str]) -> None:
@@ -72,8 +109,7 @@ def test_the_commands_of_the_message_move_the_data(tmp_path: Path) -> None:
     environ = {**os.environ, "PATH": f"{PROGRAMS}:{os.defpath}", "NOTIFY_SOCKET": f"@coord-test-{peers}"}
 
     message = subprocess.run(command, env=environ, capture_output=True, text=True, check=False).stderr
-    script = "\n".join(line for line in message.splitlines() if line.startswith("  "))
-    subprocess.run(["sh", "-ec", script], env=environ, check=True, capture_output=True)
+    subprocess.run(["sh", "-c", commands_in(message)[0]], env=environ, check=True, capture_output=True)
     assert sorted(one.name for one in data.iterdir()) == ["config", "member"]
     assert (data / "member/wal/coord.wal").exists()
 

@@ -55,33 +55,33 @@ def how_to_move(config: ServeConfig) -> list[str]:
     path = Path(config.data_dir).absolute()
     member = path / "member"
     kept = _free_place(path, "member")
-    move = for_shell("mv", member, kept)
-    # With --wal-dir, etcd's WAL may be in a folder next to `member`. It must be moved away too, because the restore
-    # refuses a directory that still holds it.
-    for log in sorted({file.parent for file in path.glob("*/*.wal")}):
-        move += f" && {for_shell('mv', log, kept)}"
+    # With --wal-dir, etcd's WAL may be in a folder next to `member`, instead of inside it.
+    outer_logs = sorted({file.parent for file in path.glob("*/*.wal")})
+    inner_logs = {file.parent for file in member.glob("wal/*") if file.name != GUARD_NAME}
     advertised = ",".join(url.given or str(url) for url in config.initial_advertise_peer_urls)
     cluster = ",".join(f"{name}={url.given or url}" for name, urls in config.initial_cluster for url in urls)
     restore = [
-        *("coord", "snapshot", "restore", str(kept / "snap" / "db"), "--skip-hash-check"),
-        f"--data-dir={path / MEMBER_DATA if config.is_etcd else path}",
+        *("coord", "snapshot", "restore", str(member / "snap" / "db"), "--skip-hash-check"),
+        f"--data-dir={path / MEMBER_DATA}",
         f"--name={config.name}",
         f"--initial-advertise-peer-urls={advertised}",
         f"--initial-cluster={cluster}",
         f"--initial-cluster-token={config.initial_cluster_token}",
     ]
+    # etcd's files keep the node from starting, so they are moved only after the restore has succeeded. A node that a
+    # supervisor restarts meanwhile would otherwise find an empty directory, and create an empty cluster.
+    of_etcd = member / "snap", *inner_logs, *outer_logs
+    convert = for_shell(*restore), for_shell("mkdir", kept), for_shell("mv", *of_etcd, kept)
     return [
         f"{path} contains etcd's data, which must be migrated because coord uses a different format. Nothing was "
         "changed.",
         "To migrate the data, stop the programs that write, and then all etcd members. etcd's database file is "
         "complete only after a clean stop: after a crash, start and stop etcd once more.",
-        "Move files of your own, such as certificates or backups, out of that directory.",
-        "Make sure that coord is not started in the meantime, and run these commands on one member, preferably the "
-        "last leader:",
-        f"  {move}",
-        f"  {for_shell(*restore)}",
-        "--initial-cluster must list all members, both in this command and in each member's settings. Start this "
-        "member. When it is ready, run only the first command on the other members, and start them.",
+        "--initial-cluster must list all members, both in each member's settings and in the next command. Run that "
+        "command on one member, preferably the last leader, and start that member:",
+        f"  {' && '.join(convert)}",
+        "When it is ready, run this command on each other member, and start them:",
+        f"  {' && '.join(for_shell('mv', folder, kept) for folder in (member, *outer_logs))}",
     ]
 
 
