@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import operator
 import random
 from base64 import b64decode
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
-from typing import cast
+from typing import Final, cast
 
 from attrs import define, field
 
@@ -19,6 +20,8 @@ from coord.copying.mirror.json_client import Cluster, Json, MirrorError, Stream,
 from coord.copying.mirror.key_filter import KeyMapping
 from coord.errors import Compacted
 from coord.limits import MIB
+
+_RESULTS: Final = {"EQUAL": operator.eq, "LESS": operator.lt}
 
 
 class Stopped(Exception):
@@ -64,10 +67,19 @@ class InMemory(Cluster):
         answer: Json = {"version": "3.4.23", "succeeded": True}
         if path == "kv/range":
             answer = self._range(body)
-        elif path == "kv/txn":
+        elif path == "kv/txn" and not self._holds(body["compare"]):
+            answer["succeeded"] = False
+        elif path == "kv/txn" and body["success"]:
             writes = [one.get("request_put") or one["request_delete_range"] for one in body["success"]]
             self.history.append({b64decode(w["key"]): b64decode(w["value"]) if "value" in w else None for w in writes})
         return {**answer, "header": {"revision": self.newest}}
+
+    def _holds(self, compares: list[Json]) -> bool:
+        found = self.at()
+        return all(
+            _RESULTS[one["result"]](found.get(b64decode(one["key"]), (b"", 0))[1], int(one["mod_revision"]))
+            for one in compares
+        )
 
     def _range(self, body: Json) -> Json:
         revision = int(body.get("revision", 0))
@@ -174,6 +186,44 @@ def try_compactions(randomness: random.Random) -> None:
     finally:
         engine.TICK_S = tick_s  # type: ignore[misc]
     assert target.values() == source.values(), "the target is not as the source"
+
+
+def try_other_writers(randomness: random.Random) -> None:
+    """A running mirror overwrites no value of another writer, and stops only for such a value.
+
+    The target also has revisions that change no mirrored key, and the source compacts what the mirror has copied.
+    """
+    source = InMemory.new("source")
+    target = InMemory.new("target")
+    keys = [b"%d" % number for number in range(8)]
+    source.history.append(dict.fromkeys(keys, b"first"))
+    mirror = begun(source, target)
+    theirs: dict[bytes, bytes | None] = {}
+    calls = iter(range(200))
+    gaps = randomness.choice((0, 0.3))
+
+    def before_call() -> None:
+        if next(calls, None) is None:
+            raise Stopped
+        if randomness.random() < 0.2:
+            changed = randomness.sample(keys, randomness.choice((1, 1, 4)))
+            source.history.append({key: randomness.choice((None, b"%d" % source.newest)) for key in changed})
+        if randomness.random() < gaps:
+            target.history.append({})
+        if not theirs and randomness.random() < 0.01:
+            theirs[randomness.choice(keys)] = b"theirs"
+            target.history.append(theirs)
+        if theirs and randomness.random() < 0.1:
+            source.compacted = max(source.compacted, source.watched - 1)
+
+    source.before = target.before = before_call
+    try:
+        mirror.run()
+    except Stopped:
+        pass
+    except CommandError:
+        assert theirs, "the mirror has refused for no reason"
+    assert theirs.items() <= target.values().items(), "the mirror has overwritten somebody else's value"
 
 
 def try_pages(randomness: random.Random) -> None:

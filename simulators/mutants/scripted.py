@@ -161,6 +161,12 @@ MUTANTS: Final = (
         ("coord.copying.mirror.verification", "        if found:\n", "        if False:\n"),
     ),
     _mutant(
+        "take each change before the checkpoint for the mirror's own",
+        "etcd",
+        _MIRROR + "test_no_value_of_another_writer_is_overwritten",
+        ("coord.copying.mirror.own_writes", "revision == self._verified_at + 1", "revision > self._verified_at"),
+    ),
+    _mutant(
         "let a page jump to its full size",
         "etcd",
         _MIRROR + "test_pages_stay_small_and_shrink_after_a_timeout",

@@ -86,7 +86,7 @@ def test_a_change_knows_with_which_lease_its_key_is_a_contender(key: bytes, leas
 def test_a_group_leaves_room_for_its_compares() -> None:
     keys = [b"a", b"b", b"c", b"x/1", b"d", b"e", b"f", b"g", b"h", b"i", b"x/2"]
     assert list(map(len, TxnLimits(3, 1000).fill(map(put, keys)))) == [3, 2, 3, 2, 1]
-    assert put(b"x/1", b"v").size_bytes == 2 * put(b"x/y").size_bytes + 1
+    assert (put(b"x/y").size_bytes, put(b"x/1", b"v").size_bytes) == (2 * 35, 3 * 35 + 1)
 
 
 @given(HISTORY, st.integers(1, 6))

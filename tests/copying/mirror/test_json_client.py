@@ -13,13 +13,19 @@ import pytest
 from coord.copying.mirror.json_client import PAGE_KEYS_MAX, MirrorError, PageSize, _body
 from coord.errors import ResourceExhausted
 from coord.limits import MIB
-from simulators.fuzz.mirror import InMemory, try_compactions, try_pages
+from simulators.fuzz.mirror import InMemory, try_compactions, try_other_writers, try_pages
 
 
 @pytest.mark.slow
 def test_no_compaction_hides_a_delete() -> None:
     for seed in range(100):
         try_compactions(random.Random(seed))
+
+
+@pytest.mark.slow
+def test_no_value_of_another_writer_is_overwritten() -> None:
+    for seed in range(60):
+        try_other_writers(random.Random(seed))
 
 
 @pytest.mark.slow

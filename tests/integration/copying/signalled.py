@@ -31,7 +31,7 @@ def run(name: str, moment: str, *words: str) -> int:
             os.kill(os.getpid(), signal.Signals[f"SIG{name}"])
 
     def asking(cluster: Cluster, path: str, *more: Any) -> Any:
-        if path in ("kv/txn", "lease/grant"):
+        if path == "lease/grant" or (path == "kv/txn" and more[0]["success"]):
             writing()
         return ask(cluster, path, *more)
 

@@ -7,6 +7,7 @@ import random
 import time
 from base64 import b64decode
 from collections.abc import Iterator
+from pathlib import Path
 from typing import Final
 
 import pytest
@@ -78,6 +79,20 @@ def test_it_catches_up_after_a_pause_deletes_included(two: Two, is_compacted: bo
         assert behind["lag_seconds"] >= 1, "since the first mirror ended"
         until(lambda: not json.loads(again.stdout.readline())["lag_revisions"], TIMEOUT_S, "a line without a lag")
     assert target.pairs()["a/3"]["version"] == "1", "what is equal is not written again"
+
+
+def test_it_stops_rather_than_overwrite_what_another_writer_has_put(two: Two, tmp_path: Path) -> None:
+    source, target = two
+    source.put("a/taken")
+    with (tmp_path / "log").open("w") as log, mirror(source, target, "--prefix=a/", stderr=log) as running:
+        wait_equal(source, target, "a/")
+        target.put("a/taken", "theirs")
+        source.put("a/other")
+        until(lambda: "a/other" in target.values(), TIMEOUT_S, "a later write of the mirror")
+        source.txn("a/taken", "a/new", value="ours")
+        assert running.wait(TIMEOUT_S) == 1
+    assert ": 'a/taken'\n" in (tmp_path / "log").read_text()
+    assert target.values() == {"a/other": "x", "a/taken": "theirs"}
 
 
 def test_a_delete_that_was_compacted_needs_replace(two: Two) -> None:

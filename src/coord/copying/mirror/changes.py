@@ -14,7 +14,7 @@ from coord.protocol.locks import is_named_after, lease_in_name
 Pair = tuple[bytes, bytes, int]
 """A key, its value and its lease."""
 CHANGE_BYTES: Final = 32
-"""The estimated overhead of one change in a request, in addition to its key and value."""
+"""The estimated overhead of one change or compare in a request, in addition to its key and value."""
 _Row = TypeVar("_Row", bound=tuple[Any, ...])
 
 
@@ -86,8 +86,8 @@ class Change:
 
     @property
     def size_bytes(self) -> int:
-        """The estimated size of this change in a request. A lock's key counts twice, as its lease is compared too."""
-        return (CHANGE_BYTES + len(self.key)) * (2 if self.spared_lease else 1) + len(self.value or b"")
+        """The estimated size of this change in a request. Its revision is compared too, and a lock's lease."""
+        return (CHANGE_BYTES + len(self.key)) * (3 if self.spared_lease else 2) + len(self.value or b"")
 
 
 @frozen

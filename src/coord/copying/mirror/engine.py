@@ -26,8 +26,18 @@ from coord.copying.mirror.changes import (
     differences,
 )
 from coord.copying.mirror.checkpoint import Checkpoint, Lag
-from coord.copying.mirror.json_client import Cluster, Json, MirrorError, Stream, WatchIdle, operation_of, write_of
+from coord.copying.mirror.json_client import (
+    Cluster,
+    Json,
+    MirrorError,
+    Stream,
+    WatchIdle,
+    operation_of,
+    unchanged_since,
+    write_of,
+)
 from coord.copying.mirror.key_filter import KeyMapping, is_skipped
+from coord.copying.mirror.own_writes import OwnWrites
 from coord.copying.mirror.retries import FAILURES_MAX, Result, Retries
 from coord.copying.mirror.verification import TargetCompacted, Verification, refusal, replace_advice
 from coord.errors import Compacted, ResourceExhausted
@@ -42,6 +52,10 @@ RETRY_PAUSE_S: Final = 1.0
 
 class CheckpointConflict(Exception):
     """The checkpoint in the target was changed, by another mirror or by our own write whose response was lost."""
+
+
+class _KeyConflict(Exception):
+    """A key of the target has a revision that the mirror does not know as its own, so nothing was written."""
 
 
 @frozen
@@ -95,6 +109,7 @@ class Mirror:
     _clearance: _Clearance | None = field(init=False, default=None)
     """The result of the verification at the start. It holds only until the first attempt to copy or to follow."""
     _is_copy_due: bool = field(init=False, default=False)
+    _own: OwnWrites = field(init=False, factory=OwnWrites)
 
     def __attrs_post_init__(self) -> None:
         self.retries = Retries(self.on_progress, RETRY_PAUSE_S)
@@ -110,15 +125,22 @@ class Mirror:
         behind_s = max(time.time() - checkpoint.synced_at_s, 0) if checkpoint.synced_at_s else 0
         self.lag = Lag(time.monotonic() - behind_s, self.checkpoint.revision)
         # A new mirror has found the target empty, so it may change no key that appears there.
-        self._clearance = self._verify(self._catch_up) if revision and not self.is_replacing else _Clearance(0)
-        self._is_copy_due = bool(self._clearance.revision)
+        is_resumed = revision and not self.is_replacing
+        self._set_clearance(self._verify(self._catch_up) if is_resumed else _Clearance(0))
         while True:
             try:
                 self.write((), evolve(self.checkpoint, owner=self.owner, batch=0))
-                return
+                break
             except CheckpointConflict:
                 self._clearance = None
+                self._own.is_complete = False  # the earlier mirror has written keys since the verification
                 self._catch_up()
+        if not is_resumed:
+            self._own.start_at(self._checkpoint_revision)
+
+    def _set_clearance(self, clearance: _Clearance) -> None:
+        self._clearance = clearance
+        self._is_copy_due = bool(clearance.revision)
 
     def _adopt(self, checkpoint: Checkpoint, revision: int) -> None:
         """Start from an earlier mirror's checkpoint, which was written at the target's `revision`."""
@@ -184,7 +206,13 @@ class Mirror:
             self.checkpoint = evolve(self.checkpoint, batch=0)
 
     def _read_checkpoint(self) -> None:
-        self.checkpoint, self._checkpoint_revision = self._stored_checkpoint(self.owner)
+        self._note_written(*self._stored_checkpoint(self.owner))
+
+    def _note_written(self, checkpoint: Checkpoint, revision: int) -> None:
+        if revision != self._checkpoint_revision:
+            self._own.confirm(revision)
+        self.checkpoint = checkpoint
+        self._checkpoint_revision = revision
 
     def _stored_checkpoint(self, *owners: str) -> tuple[Checkpoint, int]:
         found = self.target.get(self.mapping.checkpoint_key)
@@ -217,6 +245,8 @@ class Mirror:
                 # changed in them.
                 self.lag.observe(self._source_revision(), time.monotonic())
                 self._is_copy_due = True
+            except _KeyConflict:
+                self._set_clearance(self._verify(self.resume))
 
     def _source_revision(self) -> int:
         """Return the source's current revision.
@@ -243,21 +273,28 @@ class Mirror:
             at = max(at, self._checkpoint_revision)
             revision = self._source_revision()
             self.lag.observe(revision, time.monotonic())
-            verification = Verification(
-                self.source, self.target, self.mapping, self.skips, self.checkpoint, self._checkpoint_revision, at
-            )
             with suppress(Compacted, TargetCompacted):
-                if self.checkpoint.revision:
-                    with suppress(Compacted):
-                        verification.check_equal()
-                        if verification.has_lease_effects:
-                            return _Clearance(at, revision)
-                        is_exact = not verification.has_locks and not self.checkpoint.part
-                        return _Clearance(at, equal=verification.tally if is_exact else None)
-                    if verification.equals_oldest(revision):
-                        return _Clearance(at, revision)
-                verification.check_harmless(revision)
+                clearance = self._clearance_at(at, revision)
+                self._own.start_at(at)
+                return clearance
+
+    def _clearance_at(self, at: int, revision: int) -> _Clearance:
+        """Verify the target's revision `at`, when the source is at `revision`."""
+        own = self._own.revision_of if self._own.is_complete else None
+        verification = Verification(
+            self.source, self.target, self.mapping, self.skips, self.checkpoint, self._checkpoint_revision, at, own
+        )
+        if self.checkpoint.revision:
+            with suppress(Compacted):
+                verification.check_equal()
+                if verification.has_lease_effects:
+                    return _Clearance(at, revision)
+                is_exact = not verification.has_locks and not self.checkpoint.part
+                return _Clearance(at, equal=verification.tally if is_exact else None)
+            if verification.equals_oldest(revision):
                 return _Clearance(at, revision)
+        verification.check_harmless(revision)
+        return _Clearance(at, revision)
 
     def _take_clearance(self) -> _Clearance:
         # A checkpoint with a revision shows that the copy for `--replace` is complete, even if its answer was lost.
@@ -279,7 +316,7 @@ class Mirror:
             self.left_alone.clear()
             try:
                 self._write_all(self._differences(clearance, revision), revision)
-            except Compacted:
+            except (Compacted, _KeyConflict):
                 continue
             self._is_copy_due = False
             self.lag.reached(revision)
@@ -305,7 +342,9 @@ class Mirror:
             first = list(islice(groups, 2))
             groups = chain(first, groups)
             if len(first) == 2:
+                self._own.is_complete = False  # until the batch is confirmed
                 self.write_atomically(groups, revision)
+                self._own.start_at(self._checkpoint_revision)
                 return
         last: Sequence[Change] = ()
         for group in groups:
@@ -377,8 +416,15 @@ class Mirror:
             backlog.add(step)
             return
         self._drain(backlog)
-        self._write_all(step.changes, step.revision)
+        self.write_atomically(self._checked_groups(step.changes), step.revision)
         self.lag.reached(step.revision)
+
+    def _checked_groups(self, changes: Sequence[Change]) -> Iterator[list[Change]]:
+        """Yield the groups of an atomic write. Such a write cannot have compares, so check each group first."""
+        for group in self.txn_limits.fill(changes):
+            self._guarded((), group)
+            yield group
+        self._own.sent = changes
 
     def _drain(self, backlog: Backlog) -> None:
         for batch in backlog.batches():
@@ -393,15 +439,16 @@ class Mirror:
     # ---- writes
 
     def _write(self, changes: Sequence[Change], checkpoint: Checkpoint) -> None:
-        self.write([operation_of(change) for change in changes], checkpoint)
+        self.write([operation_of(change) for change in changes], checkpoint, changes)
         self.written += len(changes)
 
-    def write(self, operations: Sequence[Json], checkpoint: Checkpoint) -> None:
-        """Run operations and write the checkpoint in one transaction."""
+    def write(self, operations: Sequence[Json], checkpoint: Checkpoint, changes: Sequence[Change] = ()) -> None:
+        """Run operations and write the checkpoint in one transaction. `changes` are those that the operations copy."""
         checkpoint = self.dated(checkpoint)
         put = write_of(self.mapping.checkpoint_key, checkpoint.to_value())
-        self._checkpoint_revision = self._guarded([*operations, put])
-        self.checkpoint = checkpoint
+        may_overwrite = self.is_replacing and not self.checkpoint.revision
+        self._own.sent = changes
+        self._note_written(checkpoint, self._guarded([*operations, put], () if may_overwrite else changes))
 
     def dated(self, checkpoint: Checkpoint) -> Checkpoint:
         """Return the checkpoint with the time at which the target was last up to date."""
@@ -419,18 +466,21 @@ class Mirror:
             if self.retries.run(lambda: self.target.get(self.mapping.checkpoint_key)) is not None:
                 raise
 
-    def _guarded(self, operations: Sequence[Json]) -> int:
+    def _guarded(self, operations: Sequence[Json], checked: Sequence[Change] = ()) -> int:
         """Run operations on the target, and return the new revision.
 
-        Raises `CheckpointConflict` if the checkpoint has changed since this process last read or wrote it.
+        Raises `CheckpointConflict` if the checkpoint has changed since this process last read or wrote it, and
+        `_KeyConflict` if a key of `checked` has.
         """
+        compares = [unchanged_since(change.key, self._own.revision_of(change.key)) for change in checked]
         try:
             revision = self.target.write_if_unchanged(
-                self.mapping.checkpoint_key, self._checkpoint_revision, operations
+                self.mapping.checkpoint_key, self._checkpoint_revision, operations, compares
             )
         except ResourceExhausted as error:
             hint = "the nodes of the target need a larger --max-request-bytes"
             raise MirrorError(f"the target cluster refused the changes: {error.text}", hint) from error
-        if revision is None:
-            raise CheckpointConflict
-        return revision
+        if revision is not None:
+            return revision
+        self._check_checkpoint()
+        raise _KeyConflict

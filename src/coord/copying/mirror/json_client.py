@@ -230,10 +230,15 @@ class Cluster:
         """Return the TTL with which a lease was granted, or 0 if there is no such lease."""
         return int(self.call("lease/timetolive", {"ID": str(lease)}).get("grantedTTL", 0))
 
-    def write_if_unchanged(self, key: bytes, revision: int, operations: Sequence[Json]) -> int | None:
-        """Run operations if `key` was last changed at `revision`. Return the new revision, or None if it was not."""
+    def write_if_unchanged(
+        self, key: bytes, revision: int, operations: Sequence[Json], compares: Sequence[Json] = ()
+    ) -> int | None:
+        """Run operations if `key` was last changed at `revision`, and if the other `compares` hold.
+
+        Return the new revision, or None if nothing was run.
+        """
         guard = {"target": "MOD", "result": "EQUAL", "key": text(key), "mod_revision": str(revision)}
-        answer = self.call("kv/txn", {"compare": [guard], "success": operations})
+        answer = self.call("kv/txn", {"compare": [guard, *compares], "success": operations})
         return int(answer["header"]["revision"]) if answer.get("succeeded") else None
 
     def pairs(self, prefix: bytes, revision: int = 0, *, keys_only: bool = False) -> Iterator[Pair]:
@@ -552,6 +557,11 @@ def write_of(key: bytes, value: bytes | None) -> Json:
     if value is None:
         return {"request_delete_range": {"key": text(key)}}
     return {"request_put": {"key": text(key), "value": text(value)}}
+
+
+def unchanged_since(key: bytes, revision: int) -> Json:
+    """Return the compare that holds if a key is missing, or was last changed no later than `revision`."""
+    return {"target": "MOD", "result": "LESS", "key": text(key), "mod_revision": str(revision + 1)}
 
 
 def operation_of(change: Change) -> Json:

@@ -43,6 +43,9 @@ class Verification:
     written_at: int
     """The target's revision at which the checkpoint was written."""
     target_revision: int
+    own_revision_of: Callable[[bytes], int] | None = None
+    """Returns the target's revision after which the mirror has not written a key. Only a running mirror knows that.
+    Otherwise each change up to `written_at` must be taken for the mirror's own."""
     has_lease_effects: bool = False
     """True once a copy was found that an interrupted `--finish` may have attached to its lease. That is no reason to
     stop. But the copy vanishes with the lease, or has vanished, and the source's watch would never restore it."""
@@ -97,13 +100,16 @@ class Verification:
             if found is None:
                 if wanted is not None and wanted.created < self.checkpoint.since and self._had(key):
                     yield key
-            elif found.changed > self.written_at or (wanted is None and self.checkpoint.revision):
+            elif self._is_foreign(found) or (wanted is None and self.checkpoint.revision):
                 yield key
             elif wanted is None:
                 surplus.add(key)
         # An interrupted copy may have written keys that the source has deleted since. Its history then shows that.
         self._discard_deleted(surplus, revision)
         yield from sorted(surplus)
+
+    def _is_foreign(self, found: Record) -> bool:
+        return found.changed > (self.own_revision_of(found.key) if self.own_revision_of else self.written_at)
 
     def _had(self, key: bytes) -> bool:
         """Return False if the target's history shows that it lacked `key` when the checkpoint was written."""

@@ -1,0 +1,169 @@
+"""A running mirror overwrites no value of another writer, and reads both sides again only when it has to."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+
+import pytest
+from attrs import evolve
+
+from coord.command_base.errors import CommandError
+from coord.copying.mirror import engine, own_writes
+from coord.copying.mirror.changes import Change
+from coord.copying.mirror.checkpoint import CHECKPOINTS
+from coord.copying.mirror.json_client import Json, MirrorError
+from simulators.fuzz.mirror import InMemory, Stopped, begun
+
+KEYS = [b"%d" % number for number in range(8)]
+
+
+class Running:
+    """A new mirror, whose verifications are counted."""
+
+    def __init__(self, patch: pytest.MonkeyPatch) -> None:
+        self.source = InMemory.new("source")
+        self.target = InMemory.new("target")
+        self.source.history.append(dict.fromkeys(KEYS, b"first"))
+        self.mirror = begun(self.source, self.target)
+        self.verifications = 0
+        verification = engine.Verification
+
+        def counted(*arguments: object) -> object:
+            self.verifications += 1
+            return verification(*arguments)
+
+        patch.setattr(engine, "Verification", counted)
+        patch.setattr(engine, "RETRY_PAUSE_S", 0.0)
+
+    def run(self, each_call: Callable[[], object] = lambda: None) -> None:
+        calls = iter(range(100))
+
+        def before() -> None:
+            if next(calls, None) is None:
+                raise Stopped
+            each_call()
+
+        self.source.before = self.target.before = before
+        with suppress(Stopped):
+            self.mirror.run()
+        self.source.before = self.target.before = lambda: None
+
+    def copy(self, keys: Iterable[bytes], value: bytes | None) -> None:
+        """Copy a change into a target that has other writers outside the mirrored keys."""
+        self.source.history.append(dict.fromkeys(keys, value))
+        self.run(lambda: self.target.history.append({}))
+
+    def check_equal(self, verifications: int) -> None:
+        assert (self.target.values(), self.verifications) == (self.source.values(), verifications)
+
+    def check_keeps_theirs(self, key: bytes) -> None:
+        with pytest.raises(CommandError, match=f": '{key.decode()}'$"):
+            self.run()
+        assert self.target.values()[key] == b"theirs"
+
+    def write_as_import(self, groups: Iterable[list[Change]], revision: int) -> None:
+        self.mirror.write((), evolve(self.mirror.checkpoint, batch=7))
+        self.target.history += [{one.key: one.value for one in group} for group in groups]
+        self.target.history.append({CHECKPOINTS: self.mirror.checkpoint.at(revision).to_value()})
+        self.mirror.resume()
+
+
+@pytest.fixture
+def running(monkeypatch: pytest.MonkeyPatch) -> Running:
+    return Running(monkeypatch)
+
+
+@pytest.mark.parametrize("is_compacted", [False, True])
+@pytest.mark.parametrize(("key", "value"), [(b"5", b"ours"), (b"5", None), (b"new", b"ours")])
+def test_a_value_of_others_is_kept_also_after_later_writes_of_the_mirror(
+    running: Running, key: bytes, value: bytes | None, is_compacted: bool
+) -> None:
+    running.run()
+    running.target.history.append({key: b"theirs"})
+    running.copy([b"0"], b"later")
+    running.source.history += [{}, {key: value}]
+    running.source.compacted = running.source.newest * is_compacted
+    running.check_keeps_theirs(key)
+
+
+def test_a_value_that_others_put_during_the_first_copy_is_kept(running: Running) -> None:
+    def put_once() -> None:
+        if len(running.target.values()) == 3:
+            running.target.history.append({b"7": b"theirs"})
+
+    with pytest.raises(CommandError, match=r": '7'$"):
+        running.run(put_once)
+    assert running.target.values()[b"7"] == b"theirs"
+
+
+def test_a_put_of_the_same_value_costs_one_verification(running: Running) -> None:
+    running.run()
+    running.target.history.append({b"5": b"first"})
+    for value in (b"second", b"third"):
+        running.copy(KEYS, value)
+    running.check_equal(verifications=1)
+
+
+def test_other_keys_of_the_target_and_lost_answers_cost_no_verification(
+    running: Running, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    call = InMemory.call
+
+    def lose_answer(self: InMemory, path: str, body: Json, bytes_max: int = 0) -> Json:
+        answer = call(self, path, body)
+        if path == "kv/txn":
+            raise MirrorError("lost", is_transient=True)
+        return answer
+
+    running.copy(KEYS, b"second")
+    monkeypatch.setattr(InMemory, "call", lose_answer)
+    for value in (b"third", None, b"fourth"):
+        running.copy(KEYS, value)
+    running.check_equal(verifications=0)
+
+
+def test_only_existing_keys_in_a_shared_target_are_remembered(
+    running: Running, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(own_writes, "KEYS_MAX", 2)
+    running.run()
+    for keys in (KEYS[:2], KEYS[2:4]):
+        for value in (b"second", b"third", None):
+            running.copy(keys, value)
+    running.check_equal(verifications=0)
+
+
+@pytest.mark.parametrize("is_compacted", [False, True])
+def test_forgotten_keys_cost_one_verification_and_stop_nothing(
+    running: Running, monkeypatch: pytest.MonkeyPatch, is_compacted: bool
+) -> None:
+    monkeypatch.setattr(own_writes, "KEYS_MAX", 2)
+    running.run()
+    running.copy(KEYS[:3], b"second")
+    running.source.history += [{}, {b"0": b"third"}]
+    running.source.compacted = running.source.newest * is_compacted
+    running.run()
+    running.check_equal(verifications=1)
+
+
+def test_a_mirror_that_has_replaced_the_target_keeps_later_values_of_others(running: Running) -> None:
+    running.run()
+    running.mirror = begun(running.source, running.target, is_replacing=True)
+    running.target.history.append({b"4": b"theirs"})
+    running.run()
+    running.check_equal(verifications=0)
+    running.target.history.append({b"5": b"theirs"})
+    running.source.history.append({b"5": b"ours"})
+    running.check_keeps_theirs(b"5")
+
+
+def test_an_import_knows_the_keys_of_its_batches_and_checks_them_first(running: Running) -> None:
+    running.mirror.write_atomically = running.write_as_import
+    running.run()
+    for value in (b"second", b"third"):
+        running.copy(KEYS, value)
+    running.check_equal(verifications=0)
+    running.target.history.append({b"7": b"theirs"})
+    running.source.history.append(dict.fromkeys(KEYS))
+    running.check_keeps_theirs(b"7")
