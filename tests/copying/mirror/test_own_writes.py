@@ -54,6 +54,23 @@ class Running:
         self.source.history.append(dict.fromkeys(keys, value))
         self.run(lambda: self.target.history.append({}))
 
+    def change_source(self, changes: dict[bytes, bytes | None], *, is_compacted: bool) -> None:
+        self.source.history += [{}, changes]
+        self.source.compacted = self.source.newest * is_compacted
+
+    def restart(self, patch: pytest.MonkeyPatch, written: dict[bytes, bytes | None]) -> None:
+        """Start another mirror. The target gets `written` between that mirror's verification and its takeover."""
+        call = InMemory.call
+        pending = [written]
+
+        def write_first(cluster: InMemory, path: str, body: Json, bytes_max: int = 0) -> Json:
+            if path == "kv/txn" and pending:
+                cluster.history.append(pending.pop())
+            return call(cluster, path, body)
+
+        patch.setattr(InMemory, "call", write_first)
+        self.mirror = begun(self.source, self.target)
+
     def check_equal(self, verifications: int) -> None:
         assert (self.target.values(), self.verifications) == (self.source.values(), verifications)
 
@@ -82,8 +99,7 @@ def test_a_value_of_others_is_kept_also_after_later_writes_of_the_mirror(
     running.run()
     running.target.history.append({key: b"theirs"})
     running.copy([b"0"], b"later")
-    running.source.history += [{}, {key: value}]
-    running.source.compacted = running.source.newest * is_compacted
+    running.change_source({key: value}, is_compacted=is_compacted)
     running.check_keeps_theirs(key)
 
 
@@ -97,8 +113,27 @@ def test_a_value_that_others_put_during_the_first_copy_is_kept(running: Running)
     assert running.target.values()[b"7"] == b"theirs"
 
 
-def test_a_put_of_the_same_value_costs_one_verification(running: Running) -> None:
+def test_a_value_that_others_put_just_before_a_takeover_is_kept(
+    running: Running, monkeypatch: pytest.MonkeyPatch
+) -> None:
     running.run()
+    running.restart(monkeypatch, {b"5": b"theirs"})
+    running.source.history.append({b"5": b"ours"})
+    running.check_keeps_theirs(b"5")
+
+
+def test_the_last_write_of_the_mirror_before_stops_nothing(running: Running, monkeypatch: pytest.MonkeyPatch) -> None:
+    running.run()
+    running.source.history.append({b"5": b"second"})
+    checkpoint = running.mirror.checkpoint.at(running.source.newest)
+    running.restart(monkeypatch, {b"5": b"second", CHECKPOINTS: checkpoint.to_value()})
+    running.change_source({b"5": b"third"}, is_compacted=True)
+    running.run()
+    running.check_equal(verifications=2)
+
+
+def test_a_put_of_the_same_value_costs_one_verification(running: Running) -> None:
+    running.copy(KEYS, b"first")
     running.target.history.append({b"5": b"first"})
     for value in (b"second", b"third"):
         running.copy(KEYS, value)
@@ -141,8 +176,7 @@ def test_forgotten_keys_cost_one_verification_and_stop_nothing(
     monkeypatch.setattr(own_writes, "KEYS_MAX", 2)
     running.run()
     running.copy(KEYS[:3], b"second")
-    running.source.history += [{}, {b"0": b"third"}]
-    running.source.compacted = running.source.newest * is_compacted
+    running.change_source({b"0": b"third"}, is_compacted=is_compacted)
     running.run()
     running.check_equal(verifications=1)
 
@@ -156,6 +190,18 @@ def test_a_mirror_that_has_replaced_the_target_keeps_later_values_of_others(runn
     running.target.history.append({b"5": b"theirs"})
     running.source.history.append({b"5": b"ours"})
     running.check_keeps_theirs(b"5")
+
+
+def test_a_first_batch_whose_answer_was_lost_stops_nothing(running: Running) -> None:
+    def lose_answer(groups: Iterable[list[Change]], revision: int) -> None:
+        running.write_as_import(groups, revision)
+        raise MirrorError("lost", is_transient=True)
+
+    running.mirror.write_atomically = lose_answer
+    running.run()
+    running.change_source({b"5": b"second"}, is_compacted=True)
+    running.run()
+    running.check_equal(verifications=1)
 
 
 def test_an_import_knows_the_keys_of_its_batches_and_checks_them_first(running: Running) -> None:

@@ -367,6 +367,12 @@ def test_finishing_restores_a_copy_that_has_ended_with_its_lease(two: Two, monke
     assert two.target.values() == KEYS
 
 
+def test_a_start_restores_a_copy_that_has_ended_with_its_lease(two: Two, monkeypatch: pytest.MonkeyPatch) -> None:
+    two.target.history.append({b"12": None})
+    with_leases(monkeypatch, "source", {b"12": 7})
+    two.check_goes_on()
+
+
 def test_each_comparison_counts_the_mirrored_keys_anew(two: Two) -> None:
     two.source.history.append({CHECKPOINTS + b"other": b"", b"05": b"new"})
     mirror = begun(two.source, two.target)

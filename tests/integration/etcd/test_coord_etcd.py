@@ -20,8 +20,9 @@ import coord
 from bench.launcher import START_TIMEOUT_S, free_port, until
 from coord.cli.main import main
 from coord.config import load
+from coord.disk import RealDisk
 from coord.server.start.etcd_runbooks import why_refused
-from coord.store.member_folder import data_path
+from coord.store.member_folder import data_path, make_member_folder
 from tests.etcd.files.files import real
 
 PROGRAMS = Path(sys.executable).parent
@@ -75,6 +76,13 @@ def test_no_node_starts_empty_at_any_point_of_the_move(tmp_path: Path, is_etcd: 
     assert not why_refused(config)
     assert (data_path(data) / "identity").exists()
     assert sorted(one.name for one in (tmp_path / "data.member").iterdir()) == ["snap", "wal"]
+
+
+def test_an_earlier_attempt_leaves_no_second_log_to_move(tmp_path: Path) -> None:
+    data = etcd_directory(tmp_path / "data")
+    make_member_folder(RealDisk(), data)
+    refusal = why_refused(load({"data-dir": str(data)}, {}, str))
+    assert commands_in("\n".join(refusal))[0].endswith(f" && mv {data}/member/snap {data}.member")
 
 
 def test_the_second_command_empties_another_member(tmp_path: Path) -> None:
