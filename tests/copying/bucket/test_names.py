@@ -8,7 +8,15 @@ from itertools import combinations, product
 import pytest
 
 from coord.command_base.errors import CommandError
-from coord.copying.bucket.names import backups_among, highest, name_for, newest, surplus
+from coord.copying.bucket.names import (
+    backups_among,
+    check_one_cluster_saves,
+    highest,
+    name_for,
+    newest,
+    rivals,
+    surplus,
+)
 from coord.protocol.cluster_ids import restored_id
 from coord.store.snapshot.backup_files import revision_in_name
 
@@ -40,21 +48,31 @@ def saves(history: str) -> list[str]:
 @pytest.mark.parametrize(
     ("history", "choices"),
     [
-        pytest.param("o4 o28 r35", "r35 o28", id="a drill has saved once"),
-        pytest.param("o4 r30", "r30 o4", id="the daily backup is only just due"),
+        pytest.param("o4 r9 o28 r33", "r33 o28", id="a drill has a timer"),
         pytest.param("o4 r5 o28 r29 r53 r77", "r77 o28", id="the drill's timer has outlived the cluster"),
-        pytest.param("o4 r9 r28 o99", "o99 r28", id="old hosts have returned"),
+        pytest.param("o4 r9 r28 o54", "o54 r28", id="old hosts have returned"),
     ],
 )
-def test_nobody_chooses_between_a_cluster_and_what_may_be_its_practice_restore(history: str, choices: str) -> None:
-    with pytest.raises(CommandError, match="2 related clusters, one of which may be a practice restore") as refusal:
-        newest(backups_among(saves(history)), "s3://b/")
+def test_nobody_chooses_between_clusters_that_ran_side_by_side(history: str, choices: str) -> None:
+    with pytest.raises(CommandError, match="2 related clusters that ran side by side") as refusal:
+        check_one_cluster_saves(backups_among(saves(history)), "s3://b/")
     assert refusal.value.hint.endswith("are " + ", ".join(f"s3://b/{one}" for one in saves(choices)))
 
 
-@pytest.mark.parametrize("history", ["o4 o28 r35 r52 r76", "o4 r31", "r9 o28 o52"])
-def test_a_cluster_that_has_stopped_saving_is_no_choice(history: str) -> None:
-    assert newest(backups_among(saves(history)), "s3://b/").name == saves(history)[-1]
+@pytest.mark.parametrize(
+    ("history", "named"),
+    [
+        pytest.param("o4 o28 r29", "o28", id="just restored"),
+        pytest.param("o4 r5 r30", "o4", id="the daily backup is only just due"),
+        pytest.param("o4 r5 r31", "", id="the original has missed it"),
+        pytest.param("o4 r9 r25 o28 o52", "", id="the drill is over"),
+        pytest.param("o4 o28", "", id="never restored"),
+    ],
+)
+def test_a_cluster_that_may_have_stopped_is_at_most_named(history: str, named: str) -> None:
+    backups = backups_among(saves(history))
+    check_one_cluster_saves(backups, "s3://b/")
+    assert [one.name for one in rivals(backups)] == saves(named)
 
 
 def test_nobody_chooses_between_unrelated_clusters() -> None:

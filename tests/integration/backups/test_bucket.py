@@ -352,11 +352,7 @@ def test_a_program_lives_through_a_restore_from_the_bucket(hosts: list[Host], tm
     (tmp_path / "profile").unlink()
     assert host.run("user", "passwd", "backups", f"--save-profile={tmp_path / 'profile'}") == 0
     subprocess.run(command_of_unit(tmp_path, BACKUP_URL=folder), check=True, timeout=WAIT_S)
-    # So soon, the folder looks just as it would after a practice restore.
-    status, said = run("snapshot", "diff", folder, f"--profile={host.profile}")
-    assert (status, "2 related clusters" in said) == (2, True), said
-    restored, _ = re.findall(r"s3://\S+\.snapshot", said)
-    assert "0 changed" in run("snapshot", "diff", restored, f"--profile={host.profile}")[1]
+    assert "0 changed" in run("snapshot", "diff", folder, f"--profile={host.profile}")[1]
 
 
 def test_only_a_snapshot_is_replaced(filled: Server, store: S3Store, tmp_path: Path) -> None:

@@ -11,7 +11,7 @@ from typing import Final
 from attrs import frozen
 
 from coord.command_base.errors import CommandError
-from coord.protocol.cluster_ids import is_related
+from coord.protocol.cluster_ids import is_related, is_successor
 
 _TIME: Final = "%Y%m%dT%H%M%SZ"
 _NAME: Final = re.compile(r"coord-([0-9a-f]{16})-([^/]+-)?(\d{8}T\d{6}Z)-(\d{1,19})\.snapshot", re.ASCII)
@@ -61,7 +61,7 @@ def backups_among(names: Iterable[str]) -> list[Named]:
 def newest(backups: Sequence[Named], folder: str) -> Named:
     """Return the newest of `backups`, which must be sorted oldest first.
 
-    Raises `CommandError` if there are none, or if the newest may be of another cluster than the user means.
+    Raises `CommandError` if there are none, or if they belong to several unrelated clusters.
     """
     if not backups:
         hint = "to use a backup with another name, give the full URL of that file"
@@ -72,22 +72,39 @@ def newest(backups: Sequence[Named], folder: str) -> Named:
             of_each.append(one)
     if len(of_each) > 1:
         raise _ambiguous(folder, of_each, "unrelated clusters")
-    if len(in_use := _in_use(backups)) > 1:
-        raise _ambiguous(folder, in_use, "related clusters, one of which may be a practice restore")
     return backups[-1]
 
 
-def _in_use(backups: Sequence[Named]) -> list[Named]:
-    """Return the last backup of each cluster that the newest backup's cluster has not clearly replaced, newest first.
+def rivals(backups: Sequence[Named]) -> list[Named]:
+    """Return the last backup of each other cluster that may be the real one, if the newest backup is of a practice run.
 
-    A practice restore is related to its original, just as a real one is. The difference is that its original goes on
-    saving. So a cluster counts as replaced only if it has saved nothing since the newest cluster began to, and has
-    missed a daily backup.
+    Those are the clusters that have not missed a daily backup, and older ones that went on saving after the newest
+    backup's cluster had begun to. `backups` must be sorted oldest first, and the result has the newest first.
     """
     last = backups[-1]
-    first = next(one for one in backups if one.cluster_id == last.cluster_id)
-    since = min(first.made_at, last.made_at - _DAILY_GAP)
-    return sorted({one.cluster_id: one for one in backups if one.made_at >= since}.values(), reverse=True)
+    first = _first_of(backups, last.cluster_id)
+    others = {one.cluster_id: one for one in backups if one.cluster_id != last.cluster_id}
+    return [
+        one
+        for one in sorted(others.values(), reverse=True)
+        if last.made_at - one.made_at <= _DAILY_GAP or (one > first and is_successor(one.cluster_id, last.cluster_id))
+    ]
+
+
+def check_one_cluster_saves(backups: Sequence[Named], folder: str) -> None:
+    """Raise `CommandError` if a rival has saved after the newest backup's cluster began to.
+
+    Only that tells a practice restore from a real one, whose original has stopped. A rival that merely saved shortly
+    before is no reason to refuse, because every real restore and recovery leaves one.
+    """
+    last = backups[-1]
+    first = _first_of(backups, last.cluster_id)
+    if beside := [one for one in rivals(backups) if one > first]:
+        raise _ambiguous(folder, [last, *beside], "related clusters that ran side by side")
+
+
+def _first_of(backups: Sequence[Named], cluster_id: int) -> Named:
+    return next(one for one in backups if one.cluster_id == cluster_id)
 
 
 def _ambiguous(folder: str, of_each: Sequence[Named], what: str) -> CommandError:

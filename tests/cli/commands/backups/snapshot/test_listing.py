@@ -20,6 +20,13 @@ FOLDER = "s3://vault/coord/"
 OLD = "coord-00000000000000ff-n1-20270101T030000Z-9.snapshot"
 NEW = "coord-00000000000000ff-20270102T030405Z-12.snapshot"
 FOREIGN = "coord-0000000000000001-20270103T000000Z-1.snapshot"
+INSPECTING = ("snapshot verify {0}", "snapshot status {0}", "snapshot diff {0}")
+USING = (
+    "snapshot fetch {0} {1}",
+    "snapshot restore {0} --data-dir={1}",
+    "import {0}",
+    "init --from={0} --dir={1} --address=127.0.0.1",
+)
 
 
 @pytest.fixture
@@ -31,6 +38,10 @@ def bucket(monkeypatch: pytest.MonkeyPatch) -> Iterator[FakeS3]:
 def run(*words: str) -> tuple[int, str]:
     status, out, error = run_here(list(words), dict(os.environ))
     return status, (error + out).decode()
+
+
+def ports_for(line: str) -> list[str]:
+    return [f"--port={free_port()}", f"--peer-port={free_port()}"] * line.startswith("init")
 
 
 @pytest.mark.parametrize("is_bucket", [True, False])
@@ -67,19 +78,26 @@ def test_a_folder_that_cannot_be_listed_is_not_called_empty(bucket: FakeS3, tmp_
 
 
 @pytest.mark.parametrize("data", [b"coord-snapshot\r\n\0\0", b"{ overwritten", b""], ids=["cut", "text", "empty"])
-@pytest.mark.parametrize(
-    "line",
-    [
-        *("snapshot verify {0}", "snapshot status {0}", "snapshot fetch {0} {1}", "snapshot diff {0}"),
-        *("snapshot restore {0} --data-dir={1}", "import {0}", "init --from={0} --dir={1} --address=127.0.0.1"),
-    ],
-)
+@pytest.mark.parametrize("line", [*INSPECTING, *USING])
 def test_a_damaged_newest_backup_points_to_the_list(line: str, data: bytes, bucket: FakeS3, tmp_path: Path) -> None:
     bucket.objects |= {f"coord/{OLD}": b"never read", f"coord/{NEW}": data}
-    ports = [f"--port={free_port()}", f"--peer-port={free_port()}"] * line.startswith("init")
-    status, said = run(*line.format(FOLDER, tmp_path / "new").split(), *ports)
+    status, said = run(*line.format(FOLDER, tmp_path / "new").split(), *ports_for(line))
     assert (status > 0, said.count("coord snapshot list"), OLD in said) == (True, 1, False), said
     assert said.endswith(f"coord snapshot list {FOLDER}\n")
+
+
+@pytest.mark.parametrize("is_side_by_side", [False, True])
+@pytest.mark.parametrize("line", [*INSPECTING, *USING])
+def test_only_a_command_that_uses_the_backup_refuses_and_only_if_two_clusters_ran_side_by_side(
+    line: str, is_side_by_side: bool, bucket: FakeS3, tmp_path: Path
+) -> None:
+    first, last = (f"coord-00000001000000ff-2027010{day}T120000Z-99.snapshot" for day in (1, 2))
+    bucket.objects |= {f"coord/{name}": b"damaged" for name in (NEW, last, first if is_side_by_side else OLD)}
+    _, said = run(*line.format(FOLDER, tmp_path / "new").split(), *ports_for(line))
+    is_refused = is_side_by_side and line in USING
+    assert ("2 related clusters that ran side by side" in said) == is_refused, said
+    assert (f"The newest backup is {FOLDER}{last}" in said) != is_refused
+    assert said.count(FOLDER + NEW) == 1
 
 
 def test_a_directory_of_backups_and_a_damaged_file_in_it_point_to_the_list(tmp_path: Path) -> None:

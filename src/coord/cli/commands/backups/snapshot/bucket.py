@@ -14,7 +14,7 @@ from attrs import evolve, frozen
 from coord.cli.stdio import show_message, show_progress
 from coord.command_base.errors import CommandError
 from coord.copying.bucket.failures import DeniedError, MissingError, OddNameError
-from coord.copying.bucket.names import Named, backups_among, highest, newest
+from coord.copying.bucket.names import Named, backups_among, check_one_cluster_saves, highest, newest, rivals
 from coord.copying.bucket.url import BucketUrl, parse_url
 from coord.errors import DamageError
 from coord.text.shell import for_shell
@@ -71,20 +71,23 @@ class Stored:
         return str(self.version.url)
 
     @classmethod
-    def find(cls, text: str) -> Stored:
-        """Return the object that a URL names, or the newest backup in its folder. Raises `CommandError`."""
+    def find(cls, text: str, *, only_inspects: bool = False) -> Stored:
+        """Return the object that a URL names, or the newest backup in its folder. Raises `CommandError`.
+
+        Set `only_inspects` if the command just reports on the backup, so that one of a practice restore does no harm.
+        """
         url = parse_url(text)
         storage = storage_of(url)
         if not url.is_folder:
             return cls(storage, storage.version(url))
-        chosen = _choose(storage, url)
+        chosen = _choose(storage, url, only_inspects)
         with pointing_to_list(str(url)):
             try:
                 return cls(storage, storage.version(url.beside(chosen.name)))
             except MissingError as error:
                 # The backup that we chose from the folder's listing is gone. Another host may have saved a newer one
                 # and deleted the old one meanwhile, so list the folder again.
-                if (later := _choose(storage, url, at_least=chosen)) == chosen:
+                if (later := _choose(storage, url, only_inspects, at_least=chosen)) == chosen:
                     error.hint = ""
                     raise
                 return cls(storage, storage.version(url.beside(later.name)))
@@ -138,7 +141,7 @@ class Stored:
         return policy
 
 
-def _choose(storage: Storage, folder: BucketUrl, at_least: Named | None = None) -> Named:
+def _choose(storage: Storage, folder: BucketUrl, only_inspects: bool, at_least: Named | None = None) -> Named:
     """Return the newest backup in a folder, and print its name.
 
     If the backup `at_least` is given and the folder has no newer one, return `at_least` without printing anything.
@@ -147,7 +150,14 @@ def _choose(storage: Storage, folder: BucketUrl, at_least: Named | None = None) 
     chosen = newest(backups, str(folder))
     if at_least is not None and chosen <= at_least:
         return at_least
+    if not only_inspects:
+        check_one_cluster_saves(backups, str(folder))
     show_message(f"The newest backup is {folder.beside(chosen.name)}")
+    for rival in rivals(backups):
+        show_message(
+            f"Warning: if that backup is of a practice restore, give the URL {folder.beside(rival.name)} instead, "
+            "which is the last backup of a related cluster."
+        )
     if (other := highest(backups, chosen.name)) and other.revision > chosen.revision:
         show_message(
             f"Warning: {other.name} is older than that backup, but has a higher revision. A clock may have been wrong "

@@ -9,7 +9,7 @@ from typing import Final
 from attrs import define, field
 
 from coord.cli.command import Command
-from coord.cli.commands.backups.snapshot.files import open_snapshot
+from coord.cli.commands.backups.snapshot.files import locate, open_snapshot
 from coord.cli.commands.keys.get import pages_of
 from coord.cli.flags import Flag, Parsed, text_value
 from coord.cli.global_flags import Settings
@@ -89,7 +89,7 @@ def _diff(line: Parsed, settings: Settings) -> None:
 
 
 def _in_file(name: str, namespace: bytes, prefix: bytes) -> Values:
-    with file_errors(), open_snapshot(name) as (read, shown):
+    with file_errors(), open_snapshot(locate(name, only_inspects=True)) as (read, shown):
         live_keys = _LiveKeys(namespace + prefix)
         counter = ContentsCollector(shown, live_keys)
         counter.result(scan_snapshot(read, shown, counter))

@@ -38,9 +38,9 @@ def file_of(line: Parsed) -> str:
     return line.words[0]
 
 
-def locate(name: str | Stored) -> str | Stored:
+def locate(name: str | Stored, *, only_inspects: bool = False) -> str | Stored:
     """If `name` is a bucket URL, return the stored backup that it refers to. Otherwise return `name` unchanged."""
-    return Stored.find(name) if isinstance(name, str) and is_url(name) else name
+    return Stored.find(name, only_inspects=only_inspects) if isinstance(name, str) and is_url(name) else name
 
 
 _SPARE_BYTES: Final = 256 * MIB

@@ -8,6 +8,7 @@ from coord.cli.command import Command
 from coord.cli.commands.backups.snapshot.files import (
     file_of,
     inspect,
+    locate,
     open_snapshot,
 )
 from coord.cli.flags import Parsed
@@ -21,14 +22,14 @@ from coord.text.sizes import human_bytes
 
 def _verify(line: Parsed, settings: Settings) -> None:
     printer = settings.printer("report")
-    with file_errors(), open_snapshot(file_of(line)) as (read, name):
+    with file_errors(), open_snapshot(locate(file_of(line), only_inspects=True)) as (read, name):
         contents = inspect(read, name)
     show(printer.report(Report("snapshot", (), (), summary_of(contents), [f"{name} is good: {describe(contents)}"])))
 
 
 def _status(line: Parsed, settings: Settings) -> None:
     printer = settings.printer("report")
-    with file_errors(), open_snapshot(file_of(line)) as (read, name):
+    with file_errors(), open_snapshot(locate(file_of(line), only_inspects=True)) as (read, name):
         contents = inspect(read, name)
     size = human_bytes(contents.head.size_bytes)
     row = (f"{contents.hash:08x}", str(contents.meta.revision), str(contents.keys), size)
