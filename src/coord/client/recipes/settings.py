@@ -13,7 +13,6 @@ import sys
 from collections.abc import Mapping, Sequence, Set
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, suppress
 from dataclasses import is_dataclass
-from difflib import get_close_matches
 from inspect import Parameter, formatannotation, signature
 from os import PathLike
 from pathlib import Path
@@ -52,8 +51,8 @@ Model = TypeVar("Model")
 _PYDANTIC_METHOD: Final = "model_validate"
 """A pydantic model is recognized by this method, so that coord need not import or depend on pydantic."""
 _CONCRETE: Final[dict[Any, type]] = {Sequence: tuple, Mapping: dict, Set: frozenset}
-_TYPO_SIMILARITY: Final = 0.75
-"""One wrong letter in four."""
+_TYPO_LETTERS_MIN: Final = 4
+"""Shorter names often differ in one letter on purpose, as `rps` and `qps` do."""
 
 
 class Schema(Generic[Model]):
@@ -202,6 +201,21 @@ def _bytes(text: object) -> bytes:
     return text.encode(errors="surrogateescape")
 
 
+def is_typo(name: str, field: str) -> bool:
+    """Return whether `name` is `field` with one wrong, missing, extra or swapped letter, or in another case.
+
+    Being similar is not enough, because so are `pool_min` and `pool_max`, or `host1` and `host2`.
+    """
+    typed, meant = (one.lower().replace("-", "_") for one in (name, field))
+    is_long = len(meant) >= _TYPO_LETTERS_MIN
+    while typed and typed[0] == meant[:1]:
+        typed, meant = typed[1:], meant[1:]
+    while typed and typed[-1] == meant[-1:]:
+        typed, meant = typed[:-1], meant[:-1]
+    is_slip = max(len(typed), len(meant)) == 1 or (len(typed) == 2 and typed == meant[::-1])
+    return typed == meant or (is_long and is_slip and not (typed + meant).isdigit())
+
+
 class SettingsLoader(Generic[Model]):
     """Keeps the newest valid settings below `name/` in `current`, which exists once `is_loaded` is True."""
 
@@ -262,17 +276,17 @@ class SettingsLoader(Generic[Model]):
         return True
 
     def _report_typos(self, kvs: Mapping[bytes, KeyValue]) -> None:
-        """Warn once of each key that is no field, but resembles one. Other keys may be for another class or release."""
+        """Warn once of each key that is no field, but a typo of one. Other keys may be for another class or release."""
         fields = self._schema.hints
         keys = set(kvs)
         for key in sorted(keys - self._checked_keys):
             name = key.removeprefix(self.prefix).decode(errors="backslashreplace")
             if name in fields or "/" in name or not name.isprintable():
                 continue
-            if similar := get_close_matches(name.lower(), fields, 1, _TYPO_SIMILARITY):
+            if meant := next((field for field in fields if is_typo(name, field)), None):
                 show(
                     f"the key {self.prefix_text}{name} is ignored, because {self._class_name} has no such field: did "
-                    f"you mean {self.prefix_text}{similar[0]}?"
+                    f"you mean {self.prefix_text}{meant}?"
                 )
         self._checked_keys = keys
 

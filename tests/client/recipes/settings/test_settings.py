@@ -9,7 +9,7 @@ import pytest
 import trio
 
 from coord.client.client import Client
-from coord.client.recipes.settings import Settings
+from coord.client.recipes.settings import Settings, is_typo
 from coord.errors import ClientClosed, ConnectionFailed
 from tests.client.fake_node import FakeNode
 from tests.client.trio_fakes import a_client, a_network, run, run_until_idle
@@ -116,6 +116,29 @@ def test_a_key_that_resembles_a_field_is_logged_once(caplog: pytest.LogCaptureFi
         "the key api/rote is ignored, because Limits has no such field: did you mean api/rate?",
         "the key api/RATE is ignored, because Limits has no such field: did you mean api/rate?",
     ]
+
+
+@pytest.mark.parametrize("name", ["pool_mx", "pool_maxx", "pool_mxa", "pool_nax", "ool_max", "POOL-MAX", "poolMax"])
+def test_one_slip_of_the_finger_is_a_typo(name: str) -> None:
+    assert is_typo(name, "pool_max")
+    assert is_typo(name, "POOL_MAX")
+
+
+@pytest.mark.parametrize(
+    ("name", "field"),
+    [
+        ("pool_min", "pool_max"),
+        ("max_download_bytes", "max_upload_bytes"),
+        ("timeout_s", "timeout"),
+        ("host2", "host1"),
+        ("host2", "host"),
+        ("live", "evil"),
+        ("qps", "rps"),
+        ("", "rate"),
+    ],
+)
+def test_a_setting_of_another_class_or_release_is_no_typo(name: str, field: str) -> None:
+    assert not is_typo(name, field)
 
 
 def test_invalid_settings_at_the_start_are_an_error() -> None:
