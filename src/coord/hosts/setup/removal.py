@@ -25,6 +25,7 @@ from coord.hosts.setup.host import Host
 from coord.hosts.setup.progress import Progress, Stage
 from coord.protocol.entries import Member
 from coord.store.data_directory import read_data_directory
+from coord.text.shell import for_shell
 from coord.transport.tls.der import key_in
 
 if TYPE_CHECKING:
@@ -157,7 +158,8 @@ class Removal:
         """
         host = self.host
         hint = (
-            "if this host is the member, start its node and try again; if the member has moved here, run 'coord "
+            "if this host is the member, start its node, or run 'coord member remove "
+            f"{for_shell(own.name)}' on another member, and try again; if the member has moved here, run 'coord "
             "renumber' instead. If this host is a clone, --force cleans up only this host, and does not remove the "
             "member"
         )

@@ -353,7 +353,14 @@ def test_a_stopped_member_is_removed_only_from_the_host_with_its_ip_address(
     )
     assert main(["leave"]) == (0 if is_removed else 1)
     assert world.ids == ([2, 3] if is_removed else [1, 2, 3])
-    assert (f"at {listed}, which is not an IP address of this host" in capsys.readouterr().err) != is_removed
+    said = capsys.readouterr().err
+    assert (f"at {listed}, which is not an IP address of this host" in said) != is_removed
+    if not is_removed:
+        # The node may be unable to start, and --force would leave the CA's key behind.
+        assert "'coord member remove n1' on another member" in said
+        del world.members[0]
+        assert main(["leave"]) == 0
+        assert world.files() == KEPT
 
 
 def test_a_learner_that_has_lost_its_address_is_no_copy(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
