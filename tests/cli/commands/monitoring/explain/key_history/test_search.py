@@ -2,6 +2,7 @@
 
 import json
 import re
+from itertools import count
 
 import pytest
 import trio
@@ -10,8 +11,9 @@ from coord import op
 from coord.cli.commands.monitoring.explain.key_history.search import Search, Subject
 from coord.cli.commands.monitoring.explain.key_history.sentences import Wording
 from coord.client.recipes.runner import run
+from coord.client.steps import call
 from coord.client.work_keys.records import Due
-from coord.errors import PermissionDenied
+from coord.errors import Compacted, PermissionDenied
 from tests.node.inspect.test_holders import lines, play
 
 NOT_FOUND = (
@@ -250,6 +252,67 @@ async def contend(client, name, value=b""):
 
 async def present(client, about, name, **options):
     return now(await ask(client, about, name, **options), about, name.encode())
+
+
+async def ask_while(client, change, requests_before):
+    """Ask about the lock `a`, and call `change` after so many requests. Return None if the search needs no more."""
+    steps = Search(Subject("lock", b"a"), lambda: False).steps()
+    step = next(steps)
+    for _ in range(requests_before):
+        try:
+            step = steps.send(await run(client._driver, call(step.request)))
+        except StopIteration:
+            return None
+    await change()
+
+    def rest(step):
+        while True:
+            try:
+                try:
+                    reply = yield step
+                except Compacted as error:
+                    step = steps.throw(error)
+                else:
+                    step = steps.send(reply)
+            except StopIteration as end:
+                return end.value
+
+    return await run(client._driver, rest(step))
+
+
+def test_a_lock_that_changes_hands_during_the_search_has_one_holder_and_one_waiter():
+    async def scene(cluster):
+        async with cluster.client("app") as app:
+            line = [await contend(app, "a") for _ in range(2)]
+
+            async def hand_over():
+                pair = await app.get(line.pop(0))
+                await app.delete(pair.key)
+                await app.put(pair.key, b"", lease=pair.lease)
+                line.append(pair.key)
+
+            for requests_before in count():
+                if (found := await ask_while(app, hand_over, requests_before)) is None:
+                    break
+                ((holder,), ((_, waiter),)) = found.holders, found.waiters
+                assert holder.pair.create_revision == holder.request.fence < waiter.fence
+            assert requests_before > 5
+
+    play(scene)
+
+
+def test_a_compaction_at_the_start_of_the_search_hides_no_holder():
+    async def scene(cluster):
+        async with cluster.client("app") as app:
+            key = await contend(app, "a")
+
+            async def compact():
+                await app.compact(await app.put("other", b""))
+
+            found = await ask_while(app, compact, 1)
+            assert [one.pair.key for one in found.holders] == [key.encode()]
+
+    play(scene)
 
 
 def test_no_key_or_holder_is_called_absent_unless_the_search_shows_that(monkeypatch):

@@ -185,6 +185,8 @@ class Search:
     _readable: IntervalSet | None = None
     _found: Found = field(factory=Found)
     _ranges: list[_Range] = field(factory=list)
+    _now: int = 0
+    """The revision of the listing of locks, at which the present keys are read too."""
     _until: int = 0
     """The newest revision to search."""
     _keys_left: int = WRITTEN_KEYS_MAX
@@ -202,10 +204,13 @@ class Search:
             # without that knowledge.
             with suppress(PermissionDenied, FailedPrecondition):
                 self._readable = yield from _readable_by(self.user)
+        # A busy lock changes hands during the search. Keys and a listing of different revisions would then disagree
+        # about who holds it.
+        listing = yield from self._locks()
+        self._now = listing.header.revision
         yield from self._read_ranges()
         present = list({pair.key: pair for one in self._ranges for pair in one.present}.values())
         then = {pair.key: pair for one in self._ranges for pair in one.then}.values()
-        listing = yield from self._locks()
         listed = listing.locks
         permits = {lock.name: lock.permits for lock in listed}
         writes = _merged(self._ranges)
@@ -305,20 +310,28 @@ class Search:
             # would show up as an incident.
             if self._readable is not None and not self._readable.covers(*intervals.interval(keys.key, keys.end)):
                 raise PermissionDenied("")
-            page = yield from _list(keys, 0)
+            page = yield from self._list_present(keys)
             keys.present = page.kvs
             keys.has_more_keys = page.more
-            self._until = self._until or page.header.revision
+            self._until = self._until or self._now
             yield from self._read_writes(keys)
         except PermissionDenied:
             self._found.denied.append(keys.key)
             return False
-        if self._until == page.header.revision and not page.more:
+        if self._until == self._now and not page.more:
             keys.then = keys.present
         else:
             yield from self._read_queues(keys)
         self._ranges.append(keys)
         return bool(keys.present or keys.writes)
+
+    def _list_present(self, keys: _Range) -> Steps[RangeResponse]:
+        """List a range's keys at `_now`, which moves to the newest revision if a compaction has overtaken it."""
+        with suppress(Compacted):
+            return (yield from _list(keys, self._now))
+        page = yield from _list(keys, 0)
+        self._now = page.header.revision
+        return page
 
     def _read_queues(self, keys: _Range) -> Steps[None]:
         """Read the queues of the locks whose keys were deleted or overwritten, as of the newest searched revision."""
