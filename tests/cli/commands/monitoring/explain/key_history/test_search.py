@@ -296,6 +296,7 @@ def test_a_lock_that_changes_hands_during_the_search_has_one_holder_and_one_wait
                     break
                 ((holder,), ((_, waiter),)) = found.holders, found.waiters
                 assert holder.pair.create_revision == holder.request.fence < waiter.fence
+                assert all(end.revision < waiter.fence for end in found.all_ends)
             assert requests_before > 5
 
     play(scene)
@@ -308,9 +309,11 @@ def test_a_compaction_at_the_start_of_the_search_hides_no_holder():
 
             async def compact():
                 await app.compact(await app.put("other", b""))
+                await app.delete(await contend(app, "a"))
 
             found = await ask_while(app, compact, 1)
             assert [one.pair.key for one in found.holders] == [key.encode()]
+            assert len(found.all_ends) == 1
 
     play(scene)
 
