@@ -95,6 +95,14 @@ def test_the_second_command_empties_another_member(tmp_path: Path) -> None:
     assert sorted(one.name for one in (tmp_path / "data.member").iterdir()) == ["log", "snap"]
 
 
+def test_the_second_command_leaves_the_converted_data_in_place(tmp_path: Path) -> None:
+    data = etcd_directory(tmp_path / "data")
+    first, second = commands_in("\n".join(why_refused(load({"data-dir": str(data)}, {}, str))))
+    convert = f"coord() {{ mkdir {data}/member/coord; }}"
+    subprocess.run(["sh", "-c", f"{convert}; {first}; {second}"], capture_output=True, check=False)
+    assert [one.name for one in (data / "member").iterdir()] == ["coord"]
+
+
 def test_the_version_is_in_the_first_line_as_with_etcd(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["etcd", "-version"]) == 0
     assert capsys.readouterr().out.startswith("etcd Version: 3.")

@@ -72,6 +72,9 @@ def how_to_move(config: ServeConfig) -> list[str]:
     # supervisor restarts meanwhile would otherwise find an empty directory, and create an empty cluster.
     of_etcd = member / "snap", *inner_logs, *outer_logs
     convert = for_shell(*restore), for_shell("mkdir", kept), for_shell("mv", *of_etcd, kept)
+    # After the first command, `member` holds the converted data. So the second one must do nothing there, or the node
+    # would start empty.
+    clear = for_shell("test", "!", "-e", kept), *(for_shell("mv", folder, kept) for folder in (member, *outer_logs))
     return [
         f"{path} contains etcd's data, which must be migrated because coord uses a different format. Nothing was "
         "changed.",
@@ -80,8 +83,8 @@ def how_to_move(config: ServeConfig) -> list[str]:
         "--initial-cluster must list all members, both in each member's settings and in the next command. Run that "
         "command on one member, preferably the last leader, and start that member:",
         f"  {' && '.join(convert)}",
-        "When it is ready, run this command on each other member, and start them:",
-        f"  {' && '.join(for_shell('mv', folder, kept) for folder in (member, *outer_logs))}",
+        "When it is ready, run only this command on each other member, and start them:",
+        f"  {' && '.join(clear)}",
     ]
 
 
