@@ -181,6 +181,31 @@ def test_forgotten_keys_cost_one_verification_and_stop_nothing(
     running.check_equal(verifications=1)
 
 
+def restore_target(running: Running) -> None:
+    """Take the target back by two of the mirror's writes, as etcd's restore of a backup does."""
+    running.run()
+    backup = list(running.target.history)
+    for value in (b"second", b"third"):
+        running.source.history.append({b"0": value})
+        running.run()
+    running.target.history = backup
+
+
+def test_a_restored_target_costs_one_verification_and_stops_nothing(running: Running) -> None:
+    restore_target(running)
+    running.source.history.append({b"0": b"fourth"})
+    running.run()
+    running.change_source({b"0": b"fifth"}, is_compacted=True)
+    running.run()
+    running.check_equal(verifications=2)  # the other one is for the compaction
+
+
+def test_a_value_that_others_put_into_a_restored_target_is_kept(running: Running) -> None:
+    restore_target(running)
+    running.target.history.append({b"0": b"theirs"})
+    running.check_keeps_theirs(b"0")
+
+
 def test_a_mirror_that_has_replaced_the_target_keeps_later_values_of_others(running: Running) -> None:
     running.run()
     running.mirror = begun(running.source, running.target, is_replacing=True)

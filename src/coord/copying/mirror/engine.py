@@ -209,8 +209,10 @@ class Mirror:
         self._note_written(*self._stored_checkpoint(self.owner))
 
     def _note_written(self, checkpoint: Checkpoint, revision: int) -> None:
-        if revision != self._checkpoint_revision:
+        if revision > self._checkpoint_revision:
             self._own.confirm(revision)
+        elif revision < self._checkpoint_revision:
+            self._own.forget_all()  # the target was restored from a backup, and may use its revisions again
         self.checkpoint = checkpoint
         self._checkpoint_revision = revision
 

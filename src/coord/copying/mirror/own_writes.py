@@ -36,6 +36,11 @@ class OwnWrites:
         self._revisions.clear()
         self.is_complete = True
 
+    def forget_all(self) -> None:
+        """Take no key for the mirror's own, so that the next change of an existing key needs a verification."""
+        self.start_at(0)
+        self.is_complete = False
+
     def revision_of(self, key: bytes) -> int:
         """Return the highest mod revision that `key` has if nobody else has written it."""
         return self._revisions.get(hash(key), self._verified_at)
