@@ -38,7 +38,7 @@ bucket:
   keep: 7
   schedule: "0 3 * * *"
   # The longest time between two runs of the schedule, so that an alert fires when a backup is overdue.
-  # Empty means 24h if the schedule runs each day, and 7d if it names weekdays. Any other schedule needs this value.
+  # Empty means 24h if the schedule runs each day, N days for the days */N, and 7d for weekdays. Others need this value.
   expectEvery: ""
 
 # POD/FILE: a backup in /backups of that pod. It is restored when all members are empty, and only once.

@@ -9,14 +9,20 @@
 {{- fail "the value bucket.expectEvery must be a duration in whole numbers, such as 24h or 1h30m, or never" }}
 {{- end }}
 {{- $schedule := $bucket.schedule | default "0 3 * * *" }}
-{{- /* A schedule that restricts neither the day of the month nor the month runs each week. If it allows any weekday too, it runs each day. */}}
 {{- $fields := regexReplaceAll `\s+` (trim $schedule) " " | replace "?" "*" }}
-{{- $isDaily := regexMatch `^(@hourly|@daily|@midnight|\S+ \S+ \* \* \*)$` $fields }}
-{{- $isWeekly := regexMatch `^(@weekly|\S+ \S+ \* \* \S+)$` $fields }}
-{{- if not (or $bucket.expectEvery $isDaily $isWeekly) }}
+{{- /* The longest time between two runs, for schedules that run each day, each N days, or on some weekdays. */}}
+{{- $daily := list `^(@hourly|@daily|@midnight|\S+ \S+ \* \* \*)$` "24h" }}
+{{- $everyFewDays := list `^\S+ \S+ \*/([1-9]|1[0-2]) \* \*$` "${1}d" }}
+{{- $weekly := list `^(@weekly|\S+ \S+ \* \* \S+)$` "7d" }}
+{{- $expectEvery := $bucket.expectEvery }}
+{{- range list $daily $everyFewDays $weekly }}
+{{- if and (not $expectEvery) (regexMatch (first .) $fields) }}
+{{- $expectEvery = regexReplaceAll (first .) $fields (last .) }}
+{{- end }}
+{{- end }}
+{{- if not $expectEvery }}
 {{- fail "with this bucket.schedule, set bucket.expectEvery to the longest time between two runs, such as 48h, so that an alert fires when a backup is overdue. The alert cannot wait for 14 days or more: set never for such a schedule" }}
 {{- end }}
-{{- $expectEvery := $bucket.expectEvery | default (ternary "24h" "7d" $isDaily) }}
 {{- /* The pod is like those of the other Jobs. Its name differs, or their clean-up would delete a running backup. */}}
 {{- $job := include "coord.job" . | fromYaml }}
 {{- $labels := set $job.metadata.labels "app.kubernetes.io/name" (print $name "-bucket") }}

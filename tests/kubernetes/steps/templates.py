@@ -86,10 +86,16 @@ def _check_bucket() -> None:
     # With --reuse-values, the values of an older release may be missing.
     assert "'--expect-every=24h'" in str(_objects(f"{value},bucket.expectEvery=null,bucket.schedule=null")["CronJob"])
     assert "'--expect-every=never'" in str(_objects(f"{value},bucket.expectEvery=never")["CronJob"])
-    for interval, schedules in (("24h", ("@hourly", "30  */6 ? * *")), ("7d", ("@weekly", "0 3 * * 1-5"))):
+    derived = {
+        "24h": ("@hourly", "30  */6 ? * *"),
+        "1d": ("0 0 */1 * *",),
+        "12d": ("0 3 */12 * ?",),
+        "7d": ("@weekly", "0 3 * * 1-5"),
+    }
+    for interval, schedules in derived.items():
         for schedule in schedules:
             assert f"'--expect-every={interval}'" in str(_objects(f"{value},bucket.schedule='{schedule}'")["CronJob"])
-    for schedule in ("@monthly", "0 3 */2 * *", "0 3 * 1 *"):
+    for schedule in ("@monthly", "0 3 */13 * *", "0 3 * 1 *"):
         rare = f"{value},bucket.schedule='{schedule}'"
         assert "set bucket.expectEvery" in refused(f"{_RENDER} {rare}")
         assert "'--expect-every=48h'" in str(_objects(f"{rare},bucket.expectEvery=48h")["CronJob"])
