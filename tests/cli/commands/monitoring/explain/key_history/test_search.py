@@ -130,6 +130,21 @@ def test_a_key_that_discovery_ignores_is_shown_and_is_no_instance():
     play(scene)
 
 
+def test_a_waiter_of_the_past_is_told_by_the_holder_of_that_time_which_has_left_since():
+    async def scene(cluster):
+        async with cluster.client("app") as app:
+            holder, waiter = [(await app.lease_grant(ttl)).id for ttl in (60, 2)]
+            for lease in (holder, waiter):
+                await app.put(f"a/{lease:x}", b"", lease=lease)
+            await trio.sleep(10)
+            (expiry,) = (await ask(app, "lock", "a")).ends
+            await app.lease_revoke(holder)
+            (past,) = (await ask(app, "lock", "a", until_ms=expiry.time_ms + 2000)).ends
+            assert past.main.is_waiter
+
+    play(scene)
+
+
 def test_the_search_ends_at_its_bound_or_the_compaction_and_until_looks_further(monkeypatch):
     monkeypatch.setattr("coord.mvcc.revisions.newest_writes.PAST_PAGE_ITEMS", 4)
 
