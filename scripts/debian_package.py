@@ -9,8 +9,11 @@ import subprocess
 import sys
 import time
 from email.utils import formatdate
+from importlib.metadata import distributions
 from pathlib import Path
 from typing import Final
+
+from packaging.requirements import Requirement
 
 from scripts.needs import DOWNLOAD, ROOT, SYSTEM_PYTHON
 
@@ -23,6 +26,29 @@ _ABOUT_SYSTEM: Final = (
 def maintainer() -> str:
     """Return whoever builds the package, by Debian's variables. An address is never guessed."""
     return f"{os.environ.get('DEBFULLNAME') or 'Local build'} <{os.environ.get('DEBEMAIL', '')}>"
+
+
+def needed_only_by(python: str, wheels: Path) -> set[str]:
+    """Return what the wheels in a directory require on that version of Python, but not on the one that runs."""
+    target = {"python_full_version": python, "python_version": python.rpartition(".")[0]}
+    found = set()
+    for one in distributions(path=[str(wheel) for wheel in wheels.glob("*.whl")]):
+        for needed in map(Requirement, one.requires or ()):
+            if needed.marker and needed.marker.evaluate(target) and not needed.marker.evaluate():
+                needed.marker = None
+                found.add(str(needed))
+    return found
+
+
+def _download(wanted: set[str], python: str, wheels: Path) -> None:
+    """Download with the pip of this system, because another root has no settings for the network.
+
+    Despite `--python-version`, pip decides by its own Python which conditional requirements apply. So ask for the rest.
+    """
+    pip = sys.executable, "-m", "pip", "download", "--quiet", "--disable-pip-version-check", "--only-binary=:all:"
+    subprocess.run([DOWNLOAD, *pip, f"--python-version={python}", f"--dest={wheels}", *sorted(wanted)], check=True)
+    if more := needed_only_by(python, wheels) - wanted:
+        _download(wanted | more, python, wheels)
 
 
 def build(wheel: Path, work: Path, *, is_trial: bool, root: Path = Path("/")) -> Path:
@@ -47,10 +73,7 @@ def build(wheel: Path, work: Path, *, is_trial: bool, root: Path = Path("/")) ->
         encoding="utf-8",
     )
     (debian / "docs").write_text(f"{Path(shutil.copy(ROOT / 'CHANGELOG.md', work)).name}\n")
-    # The pip of this system downloads, because another root has no settings for the network.
-    download = sys.executable, "-m", "pip", "download", "--quiet", "--disable-pip-version-check", "--only-binary=:all:"
-    wanted = f"--python-version={python}", f"--dest={work / 'wheels'}", f"{wheel}[bucket,dns,render]", "pip"
-    subprocess.run([DOWNLOAD, *download, *wanted], check=True)
+    _download({f"{wheel}[bucket,dns,render]", "pip"}, python, work / "wheels")
     run(f"cd {shlex.quote(str('/' / work.relative_to(root)))}; umask 022; debian/rules binary")
     (package,) = work.glob("*.deb")
     return package

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import subprocess
 import sys
+import zipfile
 from pathlib import Path
 
 import pytest
@@ -123,3 +124,12 @@ def test_init_and_leave_use_the_unit_and_the_path_of_the_package(
     host.stop()
     host.remove()
     assert calls == ["stop", "reset-failed", "disable", "daemon-reload"]
+
+
+def test_the_package_gets_what_a_library_requires_only_on_the_python_of_its_system(tmp_path: Path) -> None:
+    requires = ["always", 'old>=2; python_version < "3.9"', 'new; python_version >= "3.9"', 'more; extra == "more"']
+    with zipfile.ZipFile(tmp_path / "library-1-py3-none-any.whl", "w") as wheel:
+        lines = ["Name: library", "Version: 1", *(f"Requires-Dist: {one}" for one in requires)]
+        wheel.writestr("library-1.dist-info/METADATA", "\n".join(lines))
+    assert debian_package.needed_only_by("3.8.2", tmp_path) == {"old>=2"}
+    assert not debian_package.needed_only_by("3.9.2", tmp_path)
