@@ -11,7 +11,8 @@
     <dependency>
       <groupId>io.etcd</groupId>
       <artifactId>jetcd-core</artifactId>
-      <version>0.8.8</version>
+      <!-- 0.8.8 needs vertx-grpc 4.5.32, which Maven could not find. -->
+      <version>0.8.7</version>
     </dependency>
     <dependency>
       <groupId>org.tomlj</groupId>
