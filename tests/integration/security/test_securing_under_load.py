@@ -7,6 +7,7 @@ import json
 import socket
 import ssl
 import threading
+import urllib.error
 import urllib.request
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
@@ -82,7 +83,10 @@ class Writers:
         trust = ssl.create_default_context(cafile=str(self.files.ca))
         for endpoint in self._endpoints():
             with suppress(OSError, HTTPException):
-                self._by_json(name, endpoint, trust)
+                try:
+                    self._by_json(name, endpoint, trust)
+                except urllib.error.HTTPError as refusal:
+                    refusal.close()
 
     def _by_json(self, name: str, endpoint: str, trust: ssl.SSLContext) -> None:
         headers: dict[str, str] = {}
