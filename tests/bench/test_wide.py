@@ -84,8 +84,9 @@ def test_a_row_counts_the_requests_and_bytes_of_only_the_chosen_line(module: Mod
 
 
 @pytest.mark.nightly
+@pytest.mark.limit(1_800)  # The rows take five minutes of CPU time, and much longer beside other tests.
 def test_every_row_runs_or_says_what_it_needs(module: Module) -> None:
-    printed = run("wide.py", "--sizes=3").stdout
+    printed = run("wide.py", "--sizes=3", timeout_s=1_700).stdout
     for name in module("wide").ROWS:
         assert f"| {name}: " in printed or f"{name} did not run" in printed
 
