@@ -23,12 +23,14 @@ from interpreter import describe
 RESULTS: Final = sides.BENCH / "results.json"
 _ALONE: Final = [row.name for row in ROWS if row.clients == 1 and row.unit == "/s"]
 _OTHERS: Final = [row.name for row in ROWS if row.name not in _ALONE]
+_EARLIER: Final = "ad2dce4f"
+"""The commit of the previous release, 1.0."""
 COMMANDS: Final = {
-    "side_by_side": f"side_by_side.py --rows {','.join(_OTHERS)} --seconds 0.7 --pairs 5 --earlier 3fd13b8c "
+    "side_by_side": f"side_by_side.py --rows {','.join(_OTHERS)} --seconds 0.7 --pairs 5 --earlier {_EARLIER} "
     "--no-context",
     "one_caller": f"side_by_side.py --rows {','.join(_ALONE)} --seconds 5 --pairs 6 --no-context",
     "neighbour": "neighbour.py",
-    "commands": "commands.py ae44e430",
+    "commands": f"commands.py {_EARLIER}",
     "spread_reads": "spread_reads.py --cpus 0.2 --pairs 3 --seconds 2 --keys 2000",
     "dns_queries": "dns_queries.py",
     "sizing": "sizing.py",
@@ -37,6 +39,7 @@ COMMANDS: Final = {
     "counters": "clients.py --sides threads,kazoo,redis-threads --rows count-1,count-100,count-8x1 "
     "--rounds 3 --seconds 3",
     "one_thread": "clients.py --sides threads,etcd3,kazoo,redis-threads --rows put-1,get-1,lock --rounds 6 --seconds 5",
+    "wide": f"wide.py --earlier {_EARLIER}",
 }
 REPEATED: Final = "one_caller", "one_thread"
 """A lone caller waits for each response, so its rate follows every change of the host's latency. These benchmarks
