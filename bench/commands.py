@@ -54,9 +54,13 @@ def main() -> None:
     with tempfile.TemporaryDirectory(prefix="coord-bench-") as directory, node() as (endpoint, _):
         sources = [source_of(one, Path(directory, str(at))) for at, one in enumerate(["", *options.revisions])]
         print("median ms of CPU time, and in brackets the checkout's time as a share of that")
+        # Each round has all commands, so that a change of the machine's speed affects them alike.
+        rounds = [
+            {command: [cpu_ms(source, command, endpoint) for source in sources] for command in COMMANDS}
+            for _ in range(options.rounds)
+        ]
         for command in COMMANDS:
-            rounds = [[cpu_ms(source, command, endpoint) for source in sources] for _ in range(options.rounds)]
-            ours, *others = zip(*rounds, strict=True)
+            ours, *others = zip(*(one[command] for one in rounds), strict=True)
             compared = (
                 f"{revision} {median(theirs):.0f} ({median(map(truediv, ours, theirs)):.2f})"
                 for revision, theirs in zip(options.revisions, others, strict=True)
