@@ -15,7 +15,7 @@ from coord.cli.commands.hosts.upgrade import command as upgrade
 from coord.cli.commands.hosts.upgrade import members as survey
 from coord.cli.commands.hosts.upgrade.command import check_config_file
 from coord.errors import ApiError, FailedPrecondition, OutcomeUnknown, no_leader
-from coord.protocol.features import NEWEST
+from coord.protocol.features import NEWEST, OLDEST_PEER
 from coord.protocol.ops import Method
 from simulators.nodes.upgrades.versions import invented_version
 from tests.cli.runners import clean_environ, run_here
@@ -361,6 +361,7 @@ def test_a_refusal_shows_the_nodes_reason(fake: FakeCluster, monkeypatch: pytest
         (NEWEST, (NEWEST, NEWEST + 1, NEWEST + 1), ["n1"], False),
         (NEWEST - 1, (NEWEST,) * 3, [], True),
         (NEWEST, (NEWEST,) * 3, [], False),
+        (NEWEST, (NEWEST + 1,) * 3, [], True),
     ],
 )
 def test_finish_names_the_old_members_and_announces_only_what_happens(
@@ -383,6 +384,7 @@ def test_finish_names_the_old_members_and_announces_only_what_happens(
     assert ("kept down" in stderr) == bool(named)
     assert ("compare their data" in stderr) == ("can no longer run" in meaning) == rises
     assert ("nothing was changed" in meaning) != rises
+    assert ("upgrade lower" in meaning) == (rises and known[0] > OLDEST_PEER)
     assert list(json.loads(fake.coord("finish -w json")[1])) == ["cluster_version", "release", "meaning"]
 
 
