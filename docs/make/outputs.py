@@ -8,6 +8,8 @@ from typing import Final
 
 from .markdown import table
 
+_NO_PEER: Final = "–"
+
 
 def as_table(name: str, output: list[str]) -> str:
     """Return the table of a benchmark of `bench/record.py`."""
@@ -89,10 +91,30 @@ def _neighbour(text: str) -> str:
     return table(head, rows)
 
 
+def _wide(text: str) -> str:
+    """Return each row of the survey in which a peer is cheaper, with its worst line."""
+    heading, _, *lines = ([cell.strip() for cell in line.split("|")] for line in _first_table(text).splitlines())
+    compared: dict[str, list[dict[str, str]]] = {}
+    for cells in lines:
+        line = dict(zip(heading, cells, strict=True))
+        name, _, line["line"] = line["line"].partition(": ")
+        if line["peer"] != _NO_PEER:
+            compared.setdefault(name, []).append(line)
+    rows = []
+    for name, of_row in compared.items():
+        if behind := [line for line in of_row if float(line["× peer"]) > 1]:
+            worst = max(behind, key=lambda line: float(line["× peer"]))
+            size, cpu_s = (worst[column].split(", ")[-1] for column in ("n", "CPU s"))
+            cells = worst["line"], _whole(size), f"{cpu_s} s", worst["peer"].split()[0], worst["× peer"]
+            rows.append((f"`{name}`", f"{len(behind)} of {len(of_row)}", *cells))
+    return table(("row", "lines behind", "the worst line", "n", "CPU time", "cheapest peer", "× peer"), rows)
+
+
 _TABLES: Final = {
     "rolling": _rolling,
     "spread_reads": _spread_reads,
     "commands": _commands,
     "dns_queries": _dns_queries,
     "neighbour": _neighbour,
+    "wide": _wide,
 }

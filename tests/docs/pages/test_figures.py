@@ -167,6 +167,26 @@ def test_the_output_of_a_benchmark_becomes_a_table(name: str, output: str, rows:
     assert printed(name, output)[2:] == [*rows, "", SAYS_SOURCE.replace("side_by_side", name)]
 
 
+def test_the_survey_shows_the_worst_line_of_each_row_that_is_behind(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.syspath_prepend(BENCH)
+    tables = importlib.import_module("survey.tables")
+    cpu_s = {
+        ("read", "range: Trio"): {"coord": 3.0, "etcd": 1.0},
+        ("read", "range: command"): {"coord": 12.0, "etcd": 2.0, "redis": 1.0},
+        ("read", "count"): {"coord": 1.0, "etcd": 1.0},
+        ("read", "view"): {"coord": 50.0},
+        ("barrier", "all at once"): {"coord": 1.0, "zookeeper": 2.0},
+    }
+    samples = [
+        tables.Sample(*line, size, side, seconds * size / 1000, 0, 0, 0, 0)
+        for line, by_side in cpu_s.items()
+        for side, seconds in by_side.items()
+        for size in (10, 1000)
+    ]
+    _, _, *rows, _, _ = printed("wide", tables.of_today(samples))
+    assert rows == ["| `read` | 2 of 3 | range: command | 1 000 | 12.000 s | redis | 12.00 |"]
+
+
 @pytest.mark.parametrize("name", ["x", "rolling"])
 def test_no_page_gets_raw_output(name: str) -> None:
     with pytest.raises(ValueError, match="no line of this output matches"):
