@@ -105,8 +105,8 @@ def _wide(text: str) -> str:
         if behind := [line for line in of_row if float(line["× peer"]) > 1]:
             worst = max(behind, key=lambda line: float(line["× peer"]))
             size, cpu_s = (worst[column].split(", ")[-1] for column in ("n", "CPU s"))
-            cells = worst["line"], _whole(size), f"{cpu_s} s", worst["peer"].split()[0], worst["× peer"]
-            rows.append((f"`{name}`", f"{len(behind)} of {len(of_row)}", *cells))
+            shown = worst["line"], _whole(size), f"{cpu_s} s", worst["peer"].split()[0], worst["× peer"]
+            rows.append((f"`{name}`", f"{len(behind)} of {len(of_row)}", *shown))
     return table(("row", "lines behind", "the worst line", "n", "CPU time", "cheapest peer", "× peer"), rows)
 
 
