@@ -30,6 +30,11 @@ def table(head: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
     return "\n".join(f"| {' | '.join(cell.replace('|', chr(92) + '|') for cell in line)} |" for line in lines)
 
 
+def cells_of(text: str) -> list[list[str]]:
+    """Return the cells in each line of a table. The second line is the rule below the head."""
+    return [[cell.strip() for cell in line.split("|")[1:-1]] for line in text.splitlines()]
+
+
 def fence(text: str, language: str = "") -> str:
     """Return a block of code."""
     return "\n".join((f"```{language}", text.lstrip("\n").rstrip(), "```"))

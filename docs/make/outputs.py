@@ -6,7 +6,7 @@ import re
 from statistics import median
 from typing import Final
 
-from .markdown import table
+from .markdown import cells_of, table
 
 _NO_PEER: Final = "–"
 
@@ -93,7 +93,7 @@ def _neighbour(text: str) -> str:
 
 def _wide(text: str) -> str:
     """Return each row of the survey in which a peer is cheaper, with its worst line."""
-    heading, _, *lines = ([cell.strip() for cell in line.split("|")] for line in _first_table(text).splitlines())
+    heading, _, *lines = cells_of(_first_table(text))
     compared: dict[str, list[dict[str, str]]] = {}
     for cells in lines:
         line = dict(zip(heading, cells, strict=True))

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from statistics import fmean
 from typing import Final
 
-from .markdown import table
+from .markdown import cells_of, table
 
 _AGREE_WITHIN: Final = 1.1
 _RATIO: Final = re.compile(r"([\d.]+) \(([\d.]+)–([\d.]+)\)")
@@ -36,6 +36,6 @@ def merged_tables(tables: Sequence[str]) -> str:
         ratios = [tuple(map(float, found.groups())) for cell in cells if (found := _RATIO.fullmatch(cell))]
         return ratio_of_runs(ratios) if ratios else cells[0]
 
-    runs = [[[cell.strip() for cell in line.split("|")[1:-1]] for line in one.splitlines()] for one in tables]
+    runs = map(cells_of, tables)
     head, _, *rows = ([merged(cells) for cells in zip(*lines, strict=True)] for lines in zip(*runs, strict=True))
     return table(head, rows)
