@@ -57,6 +57,9 @@ def restorable(content: dict[str, Any]) -> tuple[object, object]:
 def start_earlier(node: NodeProcess, name: str, *flags: str) -> Release:
     """Start a new node of an earlier release, and wait until it writes that release's formats."""
     release = unpack(EARLIER[name], node.directory / name)
+    # A flush by the clock could come between the last write and a kill, and would leave nothing to replay.
+    with (node.directory / name / "src/coord/limits.py").open("a") as limits:
+        limits.write("FLUSH_INTERVAL_S = 3600.0\n")
     release.put_on(node)
     node.start(*flags)
     if known_by(name) > 1:
