@@ -50,11 +50,13 @@ def log_of(namespace: str, pod: str) -> str:
     return "" if status else log
 
 
-def start_program(namespace: str, secret: str, *, host: str = APPS, timeout_s: float = WAIT_S) -> None:
-    """Run program.py with the profile in a Secret."""
-    command = ["python", "-c", Path(__file__).with_name("program.py").read_text()]
+def start_program(
+    namespace: str, secret: str, *, file: str = "program.py", timeout_s: float = WAIT_S, **options: Any
+) -> None:
+    """Run a program of this folder with the profile in a Secret. `options` are those of `manifest`."""
+    command = ["python", "-c", Path(__file__).with_name(file).read_text()]
     env = [{"name": "COORD_PROFILE", "value": "/coord/profile.toml"}]
-    start(namespace, "program", host=host, secret=secret, command=command, env=env)
+    start(namespace, "program", secret=secret, command=command, env=env, **options)
     check_program(namespace, timeout_s)
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 
+import coord
 from coord.hosts.certs.cluster_ca import new_ca
 from tests.integration.releases import LAST
 from tests.kubernetes import guest as machine
@@ -17,8 +18,8 @@ from . import templates
 def former_chart() -> None:
     """Upgrade from the last chart.
 
-    A release of that chart is upgraded and rolled back with its objects and a program's lock. That chart also runs the
-    new image.
+    A release of that chart is upgraded and rolled back with its objects. Meanwhile, a program with the last release's
+    client holds a lock and works on a queue. That chart also runs the new image.
     """
 
     def kept() -> object:
@@ -28,12 +29,15 @@ def former_chart() -> None:
     image, source = images.build_old(LAST)
     release.start_anew()
     manual.run(f"helm install coord {source}/configs/chart -n coord -f values.yaml --set image={image}")
-    release.start_program()
+    pods.start_program("shop", "coord-shop", file="worker.py", image=image)
     before = kept()
     release.upgrade(f"--set image={images.IMAGE} --wait")
     release.check()
+    assert release.as_root("endpoint status --cluster").count(coord.__version__) == release.size()
+    release.as_root("upgrade finish")
     sh("helm rollback coord -n coord --wait")
     release.check()
+    assert coord.__version__ not in release.as_root("endpoint status --cluster")
     assert kept() == before
     manual.run(f"helm upgrade coord {source}/configs/chart -n coord -f values.yaml --set size=5,teams.new.prefix=new/")
     release.check()
