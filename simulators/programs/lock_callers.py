@@ -176,6 +176,7 @@ class LockCaller:
         self.checks.enter(use, lock)
         ended = self._loop.event()
         lock._held.add_end_callback(ended.set)
+        lock._held.add_end_callback(use.note_told)
         try:
             if not use.is_acquire:
                 await draw.choice((self._enter_again, self._ask_for_own_name))(use, lock)
