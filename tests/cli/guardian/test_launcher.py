@@ -107,13 +107,18 @@ def test_a_signal_to_the_whole_service_counts_before_it_has_reached_this_process
     assert ended == launcher.CommandExit(0, False, signal.SIGTERM)
 
 
+def open_pipes() -> set[Path]:
+    """A start opens only pipes. Other files come and go, because threads of earlier tests may still run."""
+    return {file for file in Path("/dev/fd").iterdir() if file.is_fifo()}
+
+
 def failure_of_start(directory: Path) -> launcher.GuardianFailed:
     """Return the error for a guardian that cannot start, and check that nothing has run or was left open."""
-    open_files = set(Path("/dev/fd").iterdir())
+    before = open_pipes()
     with pytest.raises(launcher.GuardianFailed) as failure:
         run_guarded(["touch", str(directory / "ran")], a_session(), None, awaits_leftovers=True)
     assert not (directory / "ran").exists()
-    assert set(Path("/dev/fd").iterdir()) <= open_files
+    assert open_pipes() <= before
     assert failure.value.text.startswith('"touch" was not run, because the coord process that supervises it could not')
     assert "start this command again" in failure.value.hint
     assert failure.value.status == 1
