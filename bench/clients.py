@@ -30,7 +30,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from contextlib import ExitStack
 from pathlib import Path
 from statistics import median
-from typing import Any, TypeVar
+from typing import Any
 
 from attrs import define, frozen
 
@@ -89,7 +89,6 @@ class Side:
         return row.must if is_meant else None
 
 
-Named = TypeVar("Named", Row, Side)
 SIDES = (
     Side("asyncio", "coord on asyncio", "coord", "coord"),
     Side("trio", "coord on Trio", "coord", "coord"),
@@ -252,7 +251,7 @@ def parse_arguments() -> argparse.Namespace:
     return options
 
 
-def named(names: str, known: Sequence[Named], parser: argparse.ArgumentParser) -> list[Named]:
+def named[Named: (Row, Side)](names: str, known: Sequence[Named], parser: argparse.ArgumentParser) -> list[Named]:
     by_name = {one.name: one for one in known}
     wanted = dict.fromkeys(names.split(","))
     if unknown := wanted.keys() - by_name.keys():

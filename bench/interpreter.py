@@ -26,7 +26,7 @@ def describe(python: str | Path) -> str:
     """Return a Python's version and whether it is optimised, or an empty string if it does not run."""
     try:
         return subprocess.run([python, "-c", _DESCRIBE], capture_output=True, text=True, check=True).stdout.strip()
-    except (OSError, subprocess.CalledProcessError):
+    except OSError, subprocess.CalledProcessError:
         return ""
 
 

@@ -69,7 +69,7 @@ def parse_arguments() -> argparse.Namespace:
     if options.earlier:
         try:
             sides.output("git", "rev-parse", "--verify", f"{options.earlier}^{{commit}}")
-        except (OSError, subprocess.CalledProcessError):
+        except OSError, subprocess.CalledProcessError:
             parser.error(f"--earlier takes a commit of this repository, not {options.earlier}")
     return options
 

@@ -200,7 +200,7 @@ def described() -> str:
     try:
         changes = output("git", "diff", "HEAD", "--name-only", "--", ":/", ":!results.json")
         return output("git", "describe", "--always") + ("-dirty" if changes else "")
-    except (OSError, subprocess.CalledProcessError):
+    except OSError, subprocess.CalledProcessError:
         return "not from a checkout"
 
 

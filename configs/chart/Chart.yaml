@@ -2,7 +2,7 @@ apiVersion: v2
 name: coord
 description: A strongly consistent key-value store for locks, leader election, service discovery and configuration
 type: application
-version: 2.0.0
-appVersion: 2.0.0
+version: 3.0.0
+appVersion: 3.0.0
 # The spread of the pods needs nodeTaintsPolicy.
 kubeVersion: ">=1.26.0-0"

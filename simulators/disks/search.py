@@ -17,7 +17,7 @@ from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import ProcessPoolExecutor
 from functools import partial
 from itertools import chain, repeat
-from typing import Final, TypeVar
+from typing import Final
 
 from attrs import evolve, frozen
 
@@ -47,8 +47,6 @@ SEARCHES: Final[dict[str, Bounds | Losses]] = {
 """The longest comes first, so that the processes end together."""
 _CALM_STEPS_MAX: Final = 200
 _JOBS: Final = 2
-W = TypeVar("W")
-"""The state of a model."""
 
 
 @frozen
@@ -69,15 +67,15 @@ def search(bounds: Bounds | Losses, fault: Fault = Fault.NONE) -> Result:
     return _visit(protocol.beginnings(), protocol.steps, protocol.check, partial(_recover, protocol))
 
 
-def _visit(
-    beginnings: Iterable[W],
-    steps: Callable[[W], Iterable[tuple[str, W]]],
-    check: Callable[[W], None],
-    recover: Callable[[W, set[W], list[str]], None],
+def _visit[State](
+    beginnings: Iterable[State],
+    steps: Callable[[State], Iterable[tuple[str, State]]],
+    check: Callable[[State], None],
+    recover: Callable[[State, set[State], list[str]], None],
 ) -> Result:
-    came_from: dict[W, tuple[W, str] | None] = dict.fromkeys(beginnings)
+    came_from: dict[State, tuple[State, str] | None] = dict.fromkeys(beginnings)
     waiting = deque(came_from)
-    recovering = set[W]()
+    recovering = set[State]()
     later = list[str]()
     try:
         while waiting:

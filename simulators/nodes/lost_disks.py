@@ -147,7 +147,7 @@ async def _request(cluster: Cluster, method: Method, *arguments: object) -> None
     while True:
         try:
             await cluster.connection(await cluster.leader()).request(method, list(arguments), 5.0)
-        except (ApiError, ConnectionLost):
+        except ApiError, ConnectionLost:
             await cluster.advance(0.2)
         else:
             return

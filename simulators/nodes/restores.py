@@ -81,7 +81,7 @@ async def back_up(caller: Caller, cluster: Cluster, backups: list[Backup]) -> No
                 backups.append(Backup(data, committed))
                 caller.world.happened["backups"] += 1
                 await connection.request(Method.SNAPSHOT, [backup_id, size], 2.0)
-        except (ApiError, ConnectionLost):
+        except ApiError, ConnectionLost:
             continue
 
 

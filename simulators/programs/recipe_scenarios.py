@@ -201,7 +201,7 @@ async def a_wait_that_times_out_leaves_no_key(cluster: Cluster) -> None:
             try:
                 async with waiting.lock(LOCK, wait=wait):
                     raise AssertionError("two own the lock")
-            except (LockTimeout, LockUnreachable):
+            except LockTimeout, LockUnreachable:
                 _assert_no_contender(cluster, waiting)
         for delay_s in (0.001, 0.003, 0.006, 0.01, 0.02, 0.1):
             with trio.move_on_after(delay_s):

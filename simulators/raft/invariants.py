@@ -11,7 +11,7 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections import deque
 from collections.abc import Collection, Iterable, Sequence
-from typing import Generic, Protocol, TypeVar
+from typing import Protocol
 from zlib import crc32
 
 from attrs import define, field
@@ -49,9 +49,6 @@ class Observed(Protocol):
     handed_commit: int
 
 
-HostT = TypeVar("HostT", bound=Observed)
-
-
 def next_chain(chain: int, term: int, data: bytes) -> int:
     """Return the checksum of a state after one more entry."""
     return crc32(data, chain ^ (term & 0xFFFF))
@@ -83,7 +80,7 @@ def do_quorums_meet(one: Configuration, other: Configuration) -> bool:
 
 
 @define(eq=False)
-class Ledger(Generic[HostT]):
+class Ledger[HostT: Observed]:
     """All promises of a run. `hosts` are the machines by member."""
 
     hosts: dict[int, HostT] = field(factory=dict)

@@ -1,3 +1,3 @@
 """The release of coord. It has its own module, so that any layer can import it."""
 
-__version__ = "2.0.0"
+__version__ = "3.0.0"

@@ -6,11 +6,11 @@ import subprocess
 import sys
 
 import pytest
+from coord.client.lazy import LazyModule
 
 from coord.client import responses
 from coord.client.admin import history
 from coord.client.admin import responses as admin_responses
-from coord.client.lazy import LazyModule
 
 
 def test_a_lazy_module_has_the_names_of_the_real_one() -> None:

@@ -62,7 +62,7 @@ class Listener:
         def send(data: bytes) -> None:
             try:
                 connection.send(data)
-            except (ConnectionClosed, OSError):
+            except ConnectionClosed, OSError:
                 return
 
         session = Session(self.node, send, connection.close)
@@ -72,7 +72,7 @@ class Listener:
             for message in connection:
                 with self.lock:
                     session.receive(message)  # type: ignore[arg-type]
-        except (ConnectionClosed, OSError):
+        except ConnectionClosed, OSError:
             return
         finally:
             session.close()

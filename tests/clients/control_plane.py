@@ -117,7 +117,7 @@ class ControlPlane:
             with self.request(method, path, body) as response:
                 is_json = "json" in response.headers.get("Content-Type", "")
                 return response.status, json.load(response) if is_json else response.read().decode()
-        except (OSError, HTTPException):
+        except OSError, HTTPException:
             return 0, None
 
     def get(self, path: str) -> Any:

@@ -10,7 +10,6 @@ import asyncio
 import sys
 from collections.abc import Awaitable, Callable
 from itertools import cycle
-from typing import TypeVar
 
 import aetcd
 import pytest
@@ -18,7 +17,6 @@ import pytest
 TIMEOUT_S = 60
 TRY_S = 5
 PAUSE_S = 0.05
-Answer = TypeVar("Answer")
 
 
 def connect(address: str, timeout_s: float = TIMEOUT_S) -> aetcd.Client:
@@ -103,7 +101,7 @@ class Nodes:
         self._addresses = cycle(addresses)
         self._client = connect(next(self._addresses), TRY_S)
 
-    async def ask(self, call: Callable[[aetcd.Client], Awaitable[Answer]]) -> Answer:
+    async def ask[Answer](self, call: Callable[[aetcd.Client], Awaitable[Answer]]) -> Answer:
         while True:
             try:
                 return await call(self._client)

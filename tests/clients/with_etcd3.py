@@ -12,7 +12,6 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 from itertools import cycle
-from typing import TypeVar
 
 import etcd3
 import grpc
@@ -23,7 +22,6 @@ TRY_S = 5
 PAUSE_S = 0.05
 CREDENTIALS = sys.argv[2:]
 """For a secured cluster: the CA, a certificate, its key, a user and a password."""
-Answer = TypeVar("Answer")
 
 
 def connect(address: str, timeout_s: float = TIMEOUT_S) -> etcd3.Etcd3Client:
@@ -126,7 +124,7 @@ class Nodes:
         self._addresses = cycle(addresses)
         self._client: etcd3.Etcd3Client | None = None
 
-    def ask(self, call: Callable[[etcd3.Etcd3Client], Answer]) -> Answer:
+    def ask[Answer](self, call: Callable[[etcd3.Etcd3Client], Answer]) -> Answer:
         while True:
             try:
                 if self._client is None:

@@ -14,7 +14,6 @@ from contextlib import suppress
 from functools import partial
 from itertools import permutations
 from pathlib import Path
-from typing import TypeVar
 
 import trio
 from attrs import define, field
@@ -29,7 +28,6 @@ SILENT = LinkFault(is_silent=True)
 HEALTHY = LinkFault()
 START_TIMEOUT_S = 60.0
 STALL_S = 0.5
-Answer = TypeVar("Answer")
 
 
 @define(eq=False)
@@ -122,7 +120,7 @@ class FaultProxies:
         for (source, target), fault in faults.items():
             self.set_link_fault(source, target, fault)
 
-    def _do(self, call: Callable[[], Answer]) -> Answer:
+    def _do[Answer](self, call: Callable[[], Answer]) -> Answer:
         assert self._token is not None
         return trio.from_thread.run_sync(call, trio_token=self._token)
 

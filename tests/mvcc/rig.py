@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Generator
-from typing import Any, TypeVar
+from typing import Any
 
 from coord.codec import decode, encode
 from coord.mvcc.apply_result import ApplyResult
@@ -15,7 +15,6 @@ from coord.protocol.write_batches import encode_body
 from simulators.model.store import Answer
 from simulators.stores.memory_backend import MemoryBackend
 
-T = TypeVar("T")
 PUT = int(Op.PUT)
 DELETE = int(Op.DELETE_RANGE)
 TXN = int(Op.TXN)
@@ -28,7 +27,7 @@ RANGE = 20
 ALL = [b"\0", b"\0"]
 
 
-def run(steps: Generator[Any, None, T]) -> T:
+def run[T](steps: Generator[Any, None, T]) -> T:
     """Run steps to their end and return what they return."""
     while True:
         try:

@@ -66,7 +66,7 @@ def most_calls(steps: Generator[Any, None, Any]) -> int:
     return max(most, calls)
 
 
-def applying(rig: Rig, data: bytes, *, is_awaited: bool = True) -> Generator[None, None, None]:
+def applying(rig: Rig, data: bytes, *, is_awaited: bool = True) -> Generator[None]:
     """Apply an entry, and check that nothing of it shows before its end."""
     member = rig.machine
     before = member.applied_index, member.revision, member.compact_revision
@@ -290,7 +290,7 @@ def reading(rig: Rig, compares: list[Any], operations: list[Any]) -> Generator[N
 
 
 def test_a_transaction_that_reads_too_much_is_refused(heavy: Rig) -> None:
-    def refused() -> Generator[None, None, None]:
+    def refused() -> Generator[None]:
         with pytest.raises(ResourceExhausted, match="read it in pages"):
             yield from reading(heavy, [], GETS)
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TypeVar
 
 from attrs import define, field
 
@@ -17,7 +16,6 @@ from coord.types import Role
 
 OPTIONS = RaftOptions(heartbeat_ticks=2, election_ticks=10, rank_ticks=1)
 NOOP = b"noop"
-Kind = TypeVar("Kind", bound=RaftMessage)
 
 
 def voters(
@@ -111,7 +109,7 @@ class Rig:
             self.raft.tick()
         self.drain()
 
-    def take(self, kind: type[Kind]) -> list[Kind]:
+    def take[Kind: RaftMessage](self, kind: type[Kind]) -> list[Kind]:
         """Return the messages of a kind that were sent since the last call, and forget all messages."""
         self.drain()
         found = [message for message in self.sent if isinstance(message, kind)]

@@ -6,14 +6,12 @@ import fcntl
 import pickle
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import pytest
 from attrs import frozen
 
 from tests.long_runs import NAMED
-
-Report = TypeVar("Report")
 
 
 @frozen
@@ -22,7 +20,7 @@ class Reports:
 
     directory: Path
 
-    def of(self, play: Callable[[int], Report], seed: int) -> Report:
+    def of[Report](self, play: Callable[[int], Report], seed: int) -> Report:
         """Return the report of a seed. If another worker is playing the seed, wait for it."""
         return self._load_or_play(play, seed, fcntl.LOCK_EX)
 
@@ -30,7 +28,7 @@ class Reports:
         """Return a simulator's report of a seed. The run of the seed in SEED prints everything that happens."""
         return run(seed, print) if NAMED else self.of(run, seed)
 
-    def of_all(self, play: Callable[[int], Report], seeds: Sequence[int]) -> Iterator[Report]:
+    def of_all[Report](self, play: Callable[[int], Report], seeds: Sequence[int]) -> Iterator[Report]:
         """Yield the reports of all seeds. Seeds that another worker is playing come last."""
         busy = []
         for seed in reversed(seeds):
@@ -41,7 +39,7 @@ class Reports:
         for seed in busy:
             yield self.of(play, seed)
 
-    def _load_or_play(self, play: Callable[[int], Report], seed: int, how: int) -> Report:
+    def _load_or_play[Report](self, play: Callable[[int], Report], seed: int, how: int) -> Report:
         kept = self.directory / f"{play.__module__}-{play.__name__}-{seed}.report"
         with kept.with_suffix(".lock").open("w") as lock:
             fcntl.flock(lock, how)

@@ -498,7 +498,7 @@ async def _get(cluster: Cluster, name: str, key: bytes) -> bytes | None:
         while True:
             try:
                 return await cluster.connection(name).get(key, timeout_s=5.0)
-            except (ApiError, ConnectionLost):
+            except ApiError, ConnectionLost:
                 await cluster.advance(0.1)
 
 

@@ -285,7 +285,7 @@ async def _renew(cluster: Cluster) -> None:
     while True:
         try:
             answer = await cluster.connection(await cluster.leader()).request(Method.LEASE_KEEP_ALIVE, [[_LEASE]], 5.0)
-        except (ApiError, ConnectionLost):
+        except ApiError, ConnectionLost:
             await cluster.advance(0.1)
             continue
         assert answer[1] == [[_LEASE, _TTL_S]], f"a lease that still had time is {answer[1]}"

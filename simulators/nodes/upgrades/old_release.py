@@ -57,7 +57,7 @@ def old_source(release: str) -> Path | None:
     command = ["git", "-C", str(Path(__file__).parents[3]), "archive", commit, "src", "simulators/stores"]
     try:
         archive = subprocess.run(command, capture_output=True, check=True).stdout
-    except (OSError, subprocess.CalledProcessError):
+    except OSError, subprocess.CalledProcessError:
         print(f"nothing is compared with {release}, because the history here lacks commit {commit}", file=sys.stderr)
         return None
     directory = Path(mkdtemp(prefix=f"coord-{release}-"))

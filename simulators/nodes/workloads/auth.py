@@ -144,5 +144,5 @@ async def guess_passwords(caller: Caller) -> None:
         try:
             with trio.move_on_after(2):
                 await caller.try_password(connection, randomness.choice(("", *had[-3:], password)))
-        except (ApiError, ConnectionLost):
+        except ApiError, ConnectionLost:
             continue

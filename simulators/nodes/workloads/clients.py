@@ -204,7 +204,7 @@ class Caller:
                 made = await connection.write(0, 0, [0, int(Op.REGISTER), None, []], _TIMEOUT_S)
                 self.session = made[1]
                 self.number = 0
-        except (ApiError, ConnectionLost):
+        except ApiError, ConnectionLost:
             self.connect(fresh=True)
         return self.session > 0
 
@@ -406,7 +406,7 @@ async def _watch(caller: Caller, key: bytes, range_end: bytes) -> None:
                 access = caller.access(record)
                 await connection.watch(world.history.watch(record), world.history.tick)
                 world.trace("watch", client=caller.name, at=connection.process.name, start=record.start)
-        except (ApiError, ConnectionLost):
+        except ApiError, ConnectionLost:
             await trio.sleep(0.1)
             continue
         if record.start:
@@ -445,5 +445,5 @@ async def _request_progress(connection: AnyConnection) -> None:
     try:
         with trio.move_on_after(3):
             await connection.progress()
-    except (ApiError, ConnectionLost):
+    except ApiError, ConnectionLost:
         return

@@ -91,7 +91,7 @@ async def _lock(caller: Caller, session: Session, name: bytes) -> None:
         async with session.lock(name, wait=caller.randomness.choice((0.3, 1.5))) as lock:
             caller.world.happened["locks by coord's recipe"] += 1
             await _hold(caller, Holding(caller.name, lock.key, called_at, trio.current_time(), lock.fence))
-    except (LockTimeout, LockUnreachable):
+    except LockTimeout, LockUnreachable:
         return
 
 

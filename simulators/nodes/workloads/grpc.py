@@ -150,7 +150,7 @@ class Channel:
             data = b""
             while not self.is_lost:
                 data = self._handle_frames(data + b"".join(await self._link.recv_many()))
-        except (LinkFailed, LinkClosed):
+        except LinkFailed, LinkClosed:
             pass
         finally:
             self.close()

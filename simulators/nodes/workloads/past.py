@@ -60,7 +60,7 @@ async def _read(caller: Caller, method: Method, arguments: list[Any], reads: lis
             revision, result = await caller.connect().request(method, arguments, 1.0)
             reads.append(PastRead(method, arguments, revision, result))
             return result
-    except (ApiError, ConnectionLost):
+    except ApiError, ConnectionLost:
         caller.connect(fresh=True)
     return None
 

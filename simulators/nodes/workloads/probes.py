@@ -175,7 +175,7 @@ class Probes:
         connection = self.cluster.connection(name)
         try:
             await connection.get(_KEY, READ.bound * self.checker.election_s)
-        except (ApiError, ConnectionLost):
+        except ApiError, ConnectionLost:
             return False
         finally:
             connection.close()

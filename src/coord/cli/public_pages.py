@@ -63,7 +63,7 @@ def public_status(settings: Settings, endpoint: str) -> PublicStatus | None:
         error = ", ".join([*errors, *(f"alarm:{alarm}" for alarm in sorted(alarms))])
         cells = [shown(values[name]) for name, shown in _CELLS.items()]
         row = (endpoint, labels["server_id"], labels["server_version"], *cells, error)
-    except (OSError, HTTPException, ValueError, KeyError, TypeError):
+    except OSError, HTTPException, ValueError, KeyError, TypeError:
         return None
     return PublicStatus(Health(endpoint, not error, took_s, error), row)
 

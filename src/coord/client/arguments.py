@@ -11,11 +11,9 @@ from collections.abc import Callable, Iterable
 from functools import cache, wraps
 from inspect import Parameter, iscoroutinefunction, signature
 from os import PathLike
-from typing import Any, Final, NamedTuple, TypeVar, cast
+from typing import Any, Final, NamedTuple, cast
 
 from coord.protocol.client_protocol import bad_timeout
-
-Function = TypeVar("Function", bound=Callable[..., Any])
 
 
 class _Type(NamedTuple):
@@ -104,7 +102,7 @@ def _check(parameter: Parameter, value: Any) -> Any:
     raise wrong_type(parameter.name, " or ".join(one.words for one in types if one.words), value)
 
 
-def checked(function: Function) -> Function:
+def checked[Function: Callable[..., Any]](function: Function) -> Function:
     """Make a function raise `TypeError` for an argument that its annotation does not allow."""
     # Inspect the signature at the first call. Inspecting all signatures at import time would slow the start of every
     # command.

@@ -4,18 +4,19 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Mapping
-from typing import Any, Final, TypeVar, cast
+from typing import Any, Final, cast
 
 from coord.client.core.retry import is_outage
 from coord.client.requests import Request
-from coord.client.steps import CallAll, CallCluster, Outcome, Reply, Steps
+from coord.client.steps import CallAll, CallCluster, Reply, Steps
 from coord.errors import CoordError, PermissionDenied
 
-Name = TypeVar("Name")
 _READS_MAX: Final = 500
 
 
-def together(recipes: Mapping[Name, Steps[Outcome]], reads_max: int = _READS_MAX) -> Steps[dict[Name, Outcome]]:
+def together[Name, Outcome](
+    recipes: Mapping[Name, Steps[Outcome]], reads_max: int = _READS_MAX
+) -> Steps[dict[Name, Outcome]]:
     """Run read-only recipes concurrently, and return their results by name, in the given order.
 
     Recipes that fail with `PermissionDenied` are left out.

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Generator, Iterator
 from functools import partial
-from typing import Any, Final, Self, TypeVar
+from typing import Any, Final, Self
 
 from attrs import define, field
 
@@ -23,10 +23,8 @@ from coord.errors import Compacted, CoordError, DeadlineExceeded, Kind, Resource
 from coord.limits import RANGE_PAGE_BYTES
 from coord.types import KeyValue, SortOrder, SortTarget
 
-Item = TypeVar("Item")
-Outcome = TypeVar("Outcome")
 PageRequest = tuple[bytes, RangeOptions]
-Reader = Generator[PageRequest, RangeResponse, Outcome]
+type Reader[Outcome] = Generator[PageRequest, RangeResponse, Outcome]
 Fetch = Callable[[bytes, RangeOptions], RangeResponse]
 FetchAsync = Callable[[bytes, RangeOptions], Awaitable[RangeResponse]]
 
@@ -176,7 +174,7 @@ def _has_filter(options: RangeOptions) -> bool:
     return any(value for name, value in options.items() if name.startswith(("min_", "max_")))
 
 
-async def read_async(reader: Reader[Outcome], fetch: FetchAsync) -> Outcome:
+async def read_async[Outcome](reader: Reader[Outcome], fetch: FetchAsync) -> Outcome:
     """Run a paging generator to its end, awaiting `fetch` for each request that it yields, and return its result."""
     advance: Callable[[], PageRequest] = partial(next, reader)
     while True:
@@ -191,7 +189,7 @@ async def read_async(reader: Reader[Outcome], fetch: FetchAsync) -> Outcome:
             advance = partial(reader.throw, error)
 
 
-def read(reader: Reader[Outcome], fetch: Fetch) -> Outcome:
+def read[Outcome](reader: Reader[Outcome], fetch: Fetch) -> Outcome:
     """Run a paging generator to its end, calling the blocking `fetch` for each request, and return its result."""
 
     async def fetch_now(start: bytes, options: RangeOptions) -> RangeResponse:
@@ -241,7 +239,7 @@ class Pages:
         return refuse_truth("iterate over it")
 
 
-class BlockingPages(Iterator[Item]):
+class BlockingPages[Item](Iterator[Item]):
     """Wraps the generator of a blocking read, which would be true in a condition even if the range is empty."""
 
     def __init__(self, items: Generator[Item]) -> None:

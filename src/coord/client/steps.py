@@ -8,14 +8,12 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Generator, Sequence
-from typing import Any, Final, Generic, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 from attrs import define, frozen
 
 from coord.client.requests import Request
 
-Answer = TypeVar("Answer")
-Outcome = TypeVar("Outcome")
 RETRY_S: Final = 0.25
 """The pause before a background task retries a recipe that failed. Its only purpose is to prevent a busy loop."""
 
@@ -73,7 +71,7 @@ class AwaitWake:
 
 
 @define
-class Reply(Generic[Answer]):
+class Reply[Answer]:
     """The result that a recipe gets for a request that it yielded; `answer` is the parsed response."""
 
     answer: Answer
@@ -82,15 +80,15 @@ class Reply(Generic[Answer]):
     (S20)."""
 
 
-Steps = Generator[CallCluster | CallAll | AwaitChange | AwaitWake | Pause, Any, Outcome]
+type Steps[Outcome] = Generator[CallCluster | CallAll | AwaitChange | AwaitWake | Pause, Any, Outcome]
 
 
-def call(request: Request[Answer], timeout: float | None = None) -> Steps[Reply[Answer]]:
+def call[Answer](request: Request[Answer], timeout: float | None = None) -> Steps[Reply[Answer]]:
     """Call the cluster, and return an answer of the right type: `reply = yield from call(request)`."""
     reply: Reply[Answer] = yield CallCluster(request, timeout)
     return reply
 
 
-def ask_once(request: Request[Answer]) -> Steps[Answer]:
+def ask_once[Answer](request: Request[Answer]) -> Steps[Answer]:
     """Make one call from a recipe, with the client's default timeout, and return its parsed answer."""
     return (yield from call(request)).answer

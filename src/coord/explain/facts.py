@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from enum import StrEnum
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from attrs import asdict, evolve, fields_dict, frozen
 
@@ -35,7 +35,6 @@ PUBLIC_FIELDS: Final = frozenset({
 role root words its answer from these fields, and an older node sends fewer, so a default must give the weaker sentence.
 """
 _LOSSES_EXPORTED: Final = 100
-_Record = TypeVar("_Record", "Actor", "Loss", "Cause", "Facts")
 
 
 class How(StrEnum):
@@ -213,7 +212,7 @@ class Facts:
         return _built(Facts, data)
 
 
-def _built(kind: type[_Record], data: Mapping[str, Any]) -> _Record:
+def _built[Record: ("Actor", "Loss", "Cause", "Facts")](kind: type[Record], data: Mapping[str, Any]) -> Record:
     values: dict[str, Any] = {}
     for name in data.keys() & fields_dict(kind).keys():
         value = data[name]

@@ -35,7 +35,7 @@ def read_members(path: Path) -> dict[str, MemberUrls]:
         return {}
     except OSError as error:
         raise ValueError(f"{path}: {error.strerror}") from None
-    except (ValueError, TypeError, KeyError, AttributeError, RecursionError):
+    except ValueError, TypeError, KeyError, AttributeError, RecursionError:
         raise ValueError(
             f"{path} is not a valid members file: check the path, or copy it from another member. Move it aside only "
             "if this node still has its data, because a node with neither data nor this file creates a new, separate "

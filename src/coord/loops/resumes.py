@@ -8,7 +8,7 @@ from typing import Any
 
 
 @coroutine
-def reporting_resumes(work: Awaitable[object], report: Callable[[object], None]) -> Generator[Any, Any, None]:
+def reporting_resumes(work: Awaitable[object], report: Callable[[object], None]) -> Generator[Any, Any]:
     """Await `work`, and call `report` with the value or exception each time the event loop resumes it."""
     steps = _awaited(work)
     resume: Callable[[Any], Any] = steps.send

@@ -6,11 +6,10 @@ Under `supervise`, they run in its nursery. A client library owns no nursery, so
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from typing import Final, TypeVar
+from typing import Final
 
 import trio
 
-T = TypeVar("T")
 _NURSERY: Final[trio.lowlevel.RunVar[trio.Nursery | None]] = trio.lowlevel.RunVar("coord.loops.shared_tasks", None)
 
 
@@ -20,7 +19,7 @@ def spawn(function: Callable[..., Awaitable[object]], *args: object, name: str |
     (trio.lowlevel.spawn_system_task if nursery is None else nursery.start_soon)(function, *args, name=name)
 
 
-async def supervise(main: Callable[[], Awaitable[T]]) -> T:
+async def supervise[T](main: Callable[[], Awaitable[T]]) -> T:
     """Run `main` with a nursery for the shared background tasks.
 
     The tasks are cancelled only after `main` has returned, because its links need them in order to close.

@@ -6,10 +6,9 @@ Work is counted, not timed, because the state machine has no clock. Where a slic
 from __future__ import annotations
 
 from collections.abc import Generator
-from typing import Final, TypeVar
+from typing import Final
 
-T = TypeVar("T")
-Steps = Generator[None, None, T]
+type Steps[T] = Generator[None, None, T]
 """A generator that does long work in slices. It yields after each slice so that the event loop can run, and returns the
 result."""
 
@@ -42,7 +41,7 @@ def slice_keys() -> int:
     return SLICE_WORK
 
 
-def run(steps: Generator[object, None, T]) -> T:
+def run[T](steps: Generator[object, None, T]) -> T:
     """Run all steps at once, and return their result."""
     while True:
         try:

@@ -123,7 +123,7 @@ def parse_time(text: object) -> float | None:
     try:
         moment = datetime.fromisoformat(text)
         at_s = (moment if moment.tzinfo else moment.replace(tzinfo=UTC)).timestamp()
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         return None
     return at_s if 0 <= at_s < _YEAR_3000_S else None
 

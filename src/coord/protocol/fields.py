@@ -3,13 +3,11 @@
 from __future__ import annotations
 
 from enum import Enum, auto
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from attrs import field, frozen
 
 from coord.errors import DecodeError, InvalidArgument, Unimplemented
-
-Record = TypeVar("Record")
 
 _INT64: Final = 1 << 63
 _UINT64: Final = 1 << 64
@@ -131,7 +129,7 @@ def name_of(item: Any) -> str:
     return f"a {type(item).__name__}"
 
 
-def from_items(record: type[Record], *items: Any) -> Record:
+def from_items[Record](record: type[Record], *items: Any) -> Record:
     """Build an attrs class or a named tuple from the items of a message, whose order is that of its fields.
 
     A later release may append items, and these are ignored. If an earlier release sends fewer items, the remaining

@@ -64,6 +64,6 @@ def decode_document(value: bytes) -> tuple[str, dict[str, Any]] | None:
         address = document["address"]
         metadata = document.get("metadata") or {}
         _check_address(address)
-    except (ValueError, TypeError, KeyError, RecursionError):
+    except ValueError, TypeError, KeyError, RecursionError:
         return None
     return (address, metadata) if isinstance(metadata, dict) else None

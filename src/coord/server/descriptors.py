@@ -47,7 +47,7 @@ def raise_descriptor_limit(connections_max: int) -> DescriptorShares:
     wanted = max(soft, usable if hard == resource.RLIM_INFINITY else min(usable, hard))
     try:
         resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
-    except (OSError, ValueError):
+    except OSError, ValueError:
         # The system's real maximum is lower than the hard limit suggests. Keep the current limit.
         wanted = soft
     return shares_of(wanted, connections_max)

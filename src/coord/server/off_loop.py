@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 import trio
 
@@ -18,10 +18,8 @@ _WAIT_S: Final = 0.05
 """How long the event loop waits for a file read on a thread. A healthy disk answers sooner. A stalled disk blocks the
 loop for this long only once, because no new read starts until that one has finished."""
 
-T = TypeVar("T")
 
-
-async def off_loop(read: Callable[[], T]) -> T:
+async def off_loop[T](read: Callable[[], T]) -> T:
     """Call `read` on another thread, and return its result."""
     try:
         return await trio.to_thread.run_sync(read, abandon_on_cancel=True)
@@ -29,7 +27,7 @@ async def off_loop(read: Callable[[], T]) -> T:
         return read()  # No thread could be started, which must not end the node.
 
 
-class Latest(Generic[T]):
+class Latest[T]:
     """Gives a caller that cannot await the result of a blocking `read`, or the last result if the disk stalls."""
 
     def __init__(self, read: Callable[[], T], first: T) -> None:

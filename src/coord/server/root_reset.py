@@ -52,7 +52,7 @@ def _read(path: Path) -> str:
     try:
         with path.open(encoding="utf-8") as file:
             return file.read(_CHARACTERS_MAX).strip()
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return ""
 
 

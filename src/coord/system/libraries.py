@@ -13,24 +13,24 @@ from typing import Final
 from coord.text.shell import for_shell
 
 REQUIREMENTS: Final = {
-    "attr": "attrs>=25.1",
-    "attrs": "attrs>=25.1",
-    "bcrypt": "bcrypt>=4.0.1",
-    "cbor2": "cbor2>=6.1.5,<7",
-    "click": "click>=8.2",
-    "crc32c": "crc32c>=2.7",
+    "attr": "attrs>=26.2",
+    "attrs": "attrs>=26.2",
+    "bcrypt": "bcrypt>=5.1",
+    "cbor2": "cbor2>=6.4.1,<7",
+    "click": "click>=8.5.1",
+    "crc32c": "crc32c>=2.9",
     "cronsim": "cronsim>=2.9",
-    "cryptography": "cryptography>=42",
+    "cryptography": "cryptography>=51.0.1",
     "h11": "h11>=0.16",
-    "h2": "h2>=4.1",
-    "lmdb": "lmdb>=3.0.0,<4",
-    "orjson": "orjson>=3.10",
-    "structlog": "structlog>=25.1",
+    "h2": "h2>=4.4.1",
+    "lmdb": "lmdb>=3.1,<4",
+    "orjson": "orjson>=3.13",
+    "structlog": "structlog>=26.1",
     "tomlkit": "tomlkit>=0.15.3",
-    "trio": "trio>=0.30,<1",
+    "trio": "trio>=0.35,<1",
     "trio_websocket": "trio-websocket>=0.12.2,<1",
-    "websockets": "websockets>=15,<18",
-    "yaml": "pyyaml>=6.0.1",
+    "websockets": "websockets>=17.4,<18",
+    "yaml": "pyyaml>=6.0.5",
 }
 """The dependencies of `pyproject.toml`, by the name of their module."""
 

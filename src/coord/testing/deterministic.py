@@ -18,14 +18,12 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
-from typing import Any, TypeVar
+from typing import Any
 
 import trio
 import trio.testing
 
 from coord.loops.current import current_loop
-
-Result = TypeVar("Result")
 
 
 @contextmanager
@@ -51,7 +49,7 @@ def seeded_scheduler(seed: int) -> Iterator[None]:
             gc.enable()
 
 
-def run_seeded(seed: int, main: Callable[[], Awaitable[Result]]) -> Result:
+def run_seeded[Result](seed: int, main: Callable[[], Awaitable[Result]]) -> Result:
     """Run `main` with Trio in virtual time, and return its result.
 
     `seed` decides the order of tasks. The clock jumps ahead whenever all tasks wait.

@@ -11,7 +11,7 @@ import threading
 import time
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 from weakref import WeakKeyDictionary
 
 from coord.client.connection.endpoints import Rotation, parse_endpoints
@@ -23,12 +23,11 @@ from coord.client.sync import threads
 from coord.client.sync.driver import BlockingDriver
 from coord.system import forks
 
-Kind = TypeVar("Kind")
 _REPLACED: Final = "rotation", "tls", "credentials", "profile", "namespace", "counters", "core", "is_closed", "_portal"
 _POLL_S: Final = 0.001
 
 
-def existing(kind: type[Kind]) -> list[Kind]:
+def existing[Kind](kind: type[Kind]) -> list[Kind]:
     """Return all live instances of `kind`, which must be a class that registers its instances for fork handling.
 
     That registry is used because `gc.get_objects` is too slow to call for each test.

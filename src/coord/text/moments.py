@@ -29,7 +29,7 @@ def parse_time_ms(text: str, now_ms: int) -> int:
     try:
         time_ms = _parse(_SHORT_HOUR.sub("0", " ".join(text.upper().split())), now_ms)
         local_time(time_ms)  # raises if the time is out of range: callers must be able to print it
-    except (ValueError, OverflowError, OSError):
+    except ValueError, OverflowError, OSError:
         raise ValueError(f"expected a time such as {TIME_EXAMPLES}") from None
     return time_ms
 

@@ -252,7 +252,7 @@ class Router:
                 link = await self._route(sock, received, scope)
             if scope.cancelled_caught:
                 self.on_refused(peer, 408, "timed out waiting for a complete HTTP request")
-        except (BrokenPipeError, ConnectionResetError):
+        except BrokenPipeError, ConnectionResetError:
             pass  # not worth reporting: a starting kube-apiserver abandons dozens of connection attempts
         except OSError as error:
             self.on_refused(peer, 0, error.strerror or str(error))

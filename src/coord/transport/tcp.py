@@ -166,7 +166,7 @@ def unacknowledged_bytes(sock: socket.socket) -> int:
         from termios import TIOCOUTQ
 
         return int.from_bytes(ioctl(sock, TIOCOUTQ, bytes(4)), sys.byteorder)
-    except (ImportError, OSError):
+    except ImportError, OSError:
         return 0
 
 

@@ -255,7 +255,7 @@ async def move_on_after(seconds: float) -> AsyncGenerator[None]:
     try:
         async with asyncio.timeout(seconds) as timeout:
             yield
-    except (TimeoutError, asyncio.CancelledError):
+    except TimeoutError, asyncio.CancelledError:
         if not timeout.expired() or asyncio.current_task().cancelling() > cancelling:
             raise
 

@@ -87,7 +87,7 @@ class FakeCluster:
         urls = {pod: RELEASE.peer_url(pod).replace("https", "http") for pod in RELEASE.pods(size)}
         self.members = [Member(number, pod, (url,), ()) for number, (pod, url) in enumerate(urls.items())]
 
-    def __enter__(self) -> "FakeCluster":
+    def __enter__(self) -> FakeCluster:
         return self
 
     def __exit__(self, *_: object) -> None:

@@ -28,7 +28,7 @@ def put(client: coord.BlockingClient, key: str) -> int:
     def attempt() -> int:
         try:
             return client.put(key, b"x", timeout=3)
-        except (OutcomeUnknown, Unavailable, DeadlineExceeded, ConnectionFailed):
+        except OutcomeUnknown, Unavailable, DeadlineExceeded, ConnectionFailed:
             return 0
 
     return until(attempt, WAIT_S)

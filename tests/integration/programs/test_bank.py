@@ -77,7 +77,7 @@ class Bank:
                 with connection.getresponse() as response:
                     assert response.status == 200, self.servers[server].log[-3000:]
                     outcome = json.load(response)
-        except (ConnectionError, IncompleteRead):
+        except ConnectionError, IncompleteRead:
             return "no answer"
         assert outcome.startswith(OUTCOMES), f"{server}: {outcome}"
         if outcome == "done":

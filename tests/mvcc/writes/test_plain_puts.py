@@ -59,7 +59,7 @@ def one_by_one(frame: Frame) -> Frame:
     try:
         body = decode(frame.body)
         check_body(body)
-    except (ApiError, DecodeError):
+    except ApiError, DecodeError:
         return frame
     return frame._replace(body=encode(writes_of(body)))
 

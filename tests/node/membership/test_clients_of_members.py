@@ -174,7 +174,7 @@ def test_reads_on_followers_see_what_was_acknowledged_anywhere_while_leaders_cha
                 number += 1
                 try:
                     await writer.put(b"k", b"%d" % number)
-                except (Unavailable, OutcomeUnknown):
+                except Unavailable, OutcomeUnknown:
                     continue
                 done = number
 

@@ -105,7 +105,7 @@ def set_subreaper(is_on: bool) -> bool:
         # If /proc belongs to another PID namespace, its pids would refer to the wrong processes.
         is_ours = os.readlink("/proc/self") == str(os.getpid())
         return is_ours and not ctypes.CDLL(None).prctl(_PR_SET_CHILD_SUBREAPER, *arguments)
-    except (ImportError, OSError, AttributeError):
+    except ImportError, OSError, AttributeError:
         return False
 
 
@@ -116,7 +116,7 @@ def descendants() -> list[Process]:
     for name in filter(str.isdigit, os.listdir("/proc")):
         try:
             one = Process(int(name))
-        except (OSError, ValueError):
+        except OSError, ValueError:
             continue
         children.setdefault(one.parent, []).append(one)
     found = children.pop(os.getpid(), [])
@@ -152,7 +152,7 @@ def kill(pid: int, number: int) -> bool:
     """Send a signal to a process, or to a process group if `pid` is negative. Return whether it was delivered."""
     try:
         os.kill(pid, number)
-    except (ProcessLookupError, PermissionError):
+    except ProcessLookupError, PermissionError:
         return False
     return True
 

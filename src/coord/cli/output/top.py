@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 from collections.abc import Iterator, Sequence
 from textwrap import wrap
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final
 
 from attrs import asdict, define, field
 
@@ -23,7 +23,6 @@ from coord.text.moments import rfc3339, short_time
 from coord.text.printable import printable, width_of
 from coord.text.sizes import show_size
 
-T = TypeVar("T")
 Line = tuple[str, str]
 """One line of the screen: its text, and the ANSI code of its colour or style."""
 
@@ -36,7 +35,7 @@ _NAME_COLUMNS_MAX: Final = 36
 
 
 @define
-class Part(Generic[T]):
+class Part[T]:
     """The latest response for one section of the screen, or the reason (`problem`) why there is none.
 
     When a request fails, the previous response is not kept, because stale data would look current.

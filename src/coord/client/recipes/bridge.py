@@ -18,12 +18,12 @@ from functools import partial
 from inspect import CO_ASYNC_GENERATOR, CO_COROUTINE
 from opcode import opmap
 from types import FrameType, MethodType
-from typing import TYPE_CHECKING, Any, Final, Generic, Self, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Final, Self, cast
 
 from coord.client.driver import Driver
 from coord.client.recipes.runner import run, try_once
 from coord.client.requests import Request
-from coord.client.steps import Outcome, Steps, StepsTimeout
+from coord.client.steps import Steps, StepsTimeout
 from coord.client.sync import threads
 from coord.errors import ClientClosed, CoordError
 from coord.loops.current import current_loop, from_any_thread, weak_task
@@ -34,8 +34,6 @@ if TYPE_CHECKING:
     from coord.client.sync.driver import BlockingDriver
     from coord.client.sync.portal import Portal
 
-Value = TypeVar("Value")
-Method = TypeVar("Method", bound=Callable[..., None])
 # The opcode with which a `with` statement looks up `__exit__`. It is `LOAD_SPECIAL` from Python 3.14 on, and
 # `BEFORE_WITH` in earlier versions.
 _LOOKUP_BY_WITH: Final = opmap.get("BEFORE_WITH") or opmap.get("LOAD_SPECIAL")
@@ -96,7 +94,7 @@ class _Exit:
         return statement
 
 
-def watched_exit(method: Method) -> Method:
+def watched_exit[Method: Callable[..., None]](method: Method) -> Method:
     """Decorate an `__exit__`, so that its `__enter__` can call `take_statement`."""
     return cast("Method", _Exit(method))
 
@@ -111,7 +109,7 @@ def take_statement(manager: object) -> Statement | None:
     return statement if statement is not None and statement.args[0] is manager else None
 
 
-class Entered(Generic[Value]):
+class Entered[Value]:
     """A handle by which other threads enter and exit one async context manager on the client's background thread.
 
     `make` creates the context manager. `undo` returns a request that is sent instead of running its `__aexit__` during
@@ -303,7 +301,7 @@ class Entered(Generic[Value]):
                 await manager.__aexit__(Exception if has_failed else None, None, None)
 
 
-class Bridged(ABC, Generic[Value]):
+class Bridged[Value](ABC):
     """The base class of blocking context managers that wrap an async one, which runs on the client's thread.
 
     An instance supports only one active `with` block at a time.
@@ -318,10 +316,10 @@ class Bridged(ABC, Generic[Value]):
         This is called for each `with` statement.
         """
 
-    def _adopt(self, value: Value) -> None:
+    def _adopt(self, value: Value) -> None:  # noqa: B027
         """Receive the value that the async context manager's `__aenter__` returned. Subclasses override this hook."""
 
-    def _after_success(self) -> None:
+    def _after_success(self) -> None:  # noqa: B027
         """Run final checks after a `with` block has exited without an exception. Subclasses override this hook."""
 
     def __enter__(self) -> Self:
@@ -349,7 +347,7 @@ class Bridged(ABC, Generic[Value]):
                 self._after_success()
 
 
-def run_steps(driver: BlockingDriver, steps: Steps[Outcome], until: float = math.inf) -> Outcome:
+def run_steps[Outcome](driver: BlockingDriver, steps: Steps[Outcome], until: float = math.inf) -> Outcome:
     """Run a recipe on the client's thread, and return its outcome.
 
     Raises what the recipe raises, or `StepsTimeout` at `until` on the monotonic clock.
@@ -365,7 +363,7 @@ def run_steps(driver: BlockingDriver, steps: Steps[Outcome], until: float = math
     return driver.run(run_in_time)
 
 
-def wait_then_ask(driver: BlockingDriver, steps_for: Callable[..., Steps[Outcome]], until: float) -> Outcome:
+def wait_then_ask[Outcome](driver: BlockingDriver, steps_for: Callable[..., Steps[Outcome]], until: float) -> Outcome:
     """Run a recipe that waits for something, and return its outcome. At `until`, ask the cluster once instead.
 
     `steps_for(tries_once=True)` must return steps that neither wait nor retry, and that are safe to cancel.
@@ -395,19 +393,19 @@ def run_to_end(portal: Portal, work: Callable[[], Awaitable[None]]) -> None:
         raise
 
 
-async def in_thread(work: Callable[[], Value], name: str) -> Value:
+async def in_thread[Value](work: Callable[[], Value], name: str) -> Value:
     """Run a blocking function in a new thread, and await its result. Cancelling the caller does not stop the thread."""
     return await result_of(start_thread(work, name))
 
 
-def start_thread(work: Callable[[], Value], name: str) -> Future[Value]:
+def start_thread[Value](work: Callable[[], Value], name: str) -> Future[Value]:
     """Call a function in a new thread, and return a future for its result."""
     outcome: Future[Value] = Future()
     threads.start(settle, outcome, work, name=name)
     return outcome
 
 
-async def result_of(outcome: Future[Value]) -> Value:
+async def result_of[Value](outcome: Future[Value]) -> Value:
     """Await the result of a future that another thread completes, without blocking the event loop."""
     has_ended = current_loop().event()
     wake = from_any_thread(has_ended.set)
@@ -416,7 +414,7 @@ async def result_of(outcome: Future[Value]) -> Value:
     return outcome.result()
 
 
-def settle(outcome: Future[Value], work: Callable[[], Value]) -> None:
+def settle[Value](outcome: Future[Value], work: Callable[[], Value]) -> None:
     """Call a function, and give its result or its error to a future."""
     try:
         outcome.set_result(work())

@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import wraps
 from inspect import iscoroutinefunction
-from typing import Any, Concatenate, ParamSpec, TypeVar
+from typing import Any, Concatenate
 
 from coord.client.recipes.bridge import run_steps
 from coord.client.recipes.lock.decorator import refuse_generator
@@ -23,11 +23,6 @@ from coord.client.txn import Key
 from coord.errors import FenceLost
 from coord.limits import SESSION_TTL_S_DEFAULT
 from coord.types import Revision
-
-Client = TypeVar("Client")
-LeadershipT = TypeVar("LeadershipT")
-Rest = ParamSpec("Rest")
-Result = TypeVar("Result")
 
 
 class Leadership(Ownership):
@@ -108,7 +103,7 @@ def _as_leader(held: Held) -> Iterator[None]:
         raise
 
 
-def elected(
+def elected[Client, LeadershipT, **Rest, Result](
     name: Key, value: bytes = b"", *, ttl: int = SESSION_TTL_S_DEFAULT, margin: int = 0
 ) -> Callable[[Callable[Concatenate[Client, LeadershipT, Rest], Result]], Callable[Concatenate[Client, Rest], Result]]:
     """Run a function on one process of many.

@@ -11,7 +11,7 @@ from coord.client.core.client_core import ClientCore
 from coord.client.core.retry import is_at_limit, is_full, is_outage
 from coord.client.log import LOG
 from coord.client.requests import Request
-from coord.client.steps import Answer, Pause, Steps, call
+from coord.client.steps import Pause, Steps, call
 from coord.limits import USER_WAIT_S_MAX
 
 WAIT_LOG: Final = LOG.getChild("waits")
@@ -94,7 +94,7 @@ def raise_unless_transient(name: str, error: BaseException, before: BaseExceptio
     return error
 
 
-def read_with_retry(
+def read_with_retry[Answer](
     request: Request[Answer], check: Callable[[], None] = lambda: None, *, waits_for_space: bool = True
 ) -> Steps[Answer]:
     """Send a request that is safe to repeat, and retry it through any outage or rate limit.
@@ -106,7 +106,7 @@ def read_with_retry(
         check()
         try:
             return (yield from call(request)).answer
-        except (errors.Unavailable, errors.OutcomeUnknown, errors.DeadlineExceeded, errors.ConnectionFailed):
+        except errors.Unavailable, errors.OutcomeUnknown, errors.DeadlineExceeded, errors.ConnectionFailed:
             continue
         except errors.ResourceExhausted as error:
             if not is_outage(error) or (is_full(error) and not waits_for_space):

@@ -19,18 +19,7 @@ from coord.client.core.watch_state import WatchState
 from coord.client.driver import Driver
 from coord.client.recipes.outages import PAUSE_S, LimitWait
 from coord.client.requests import Request
-from coord.client.steps import (
-    RETRY_S,
-    AwaitChange,
-    AwaitWake,
-    CallAll,
-    CallCluster,
-    Outcome,
-    Pause,
-    Reply,
-    Steps,
-    StepsTimeout,
-)
+from coord.client.steps import RETRY_S, AwaitChange, AwaitWake, CallAll, CallCluster, Pause, Reply, Steps, StepsTimeout
 from coord.client.steps import call as call_step
 from coord.errors import ApiError, ConnectionFailed, CoordError, ResourceExhausted
 from coord.loops.loop import Event
@@ -41,7 +30,7 @@ REFUSED_S: Final = 1.2
 node time to come back."""
 
 
-async def run(
+async def run[Outcome](
     driver: Driver,
     steps: Steps[Outcome],
     shielded_s: float = math.inf,
@@ -256,7 +245,7 @@ async def is_refused_before(driver: Driver, has_tried: Event) -> bool:
         pause_s = RETRY_S
 
 
-async def try_once(driver: Driver, steps: Steps[Outcome]) -> Outcome:
+async def try_once[Outcome](driver: Driver, steps: Steps[Outcome]) -> Outcome:
     """Run a recipe with the client's normal timeout, but give up early if no endpoint accepts a connection."""
     began_at = driver.now()
     has_tried = driver.loop.event()

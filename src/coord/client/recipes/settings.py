@@ -21,10 +21,8 @@ from typing import (
     TYPE_CHECKING,
     Any,
     Final,
-    Generic,
     Literal,
     Self,
-    TypeVar,
     Union,
     get_args,
     get_origin,
@@ -47,7 +45,6 @@ if TYPE_CHECKING:
     from coord.client.sync.driver import BlockingDriver
 
 
-Model = TypeVar("Model")
 _PYDANTIC_METHOD: Final = "model_validate"
 """A pydantic model is recognized by this method, so that coord need not import or depend on pydantic."""
 _CONCRETE: Final[dict[Any, type]] = {Sequence: tuple, Mapping: dict, Set: frozenset}
@@ -55,7 +52,7 @@ _TYPO_LETTERS_MIN: Final = 4
 """Shorter names often differ in one letter on purpose, as `rps` and `qps` do."""
 
 
-class Schema(Generic[Model]):
+class Schema[Model]:
     """Describes a settings class by the parameters of its constructor, whose types are in `hints`."""
 
     def __init__(self, kind: type[Model]) -> None:
@@ -216,7 +213,7 @@ def is_typo(name: str, field: str) -> bool:
     return typed == meant or (is_long and is_slip and not (typed + meant).isdigit())
 
 
-class SettingsLoader(Generic[Model]):
+class SettingsLoader[Model]:
     """Keeps the newest valid settings below `name/` in `current`, which exists once `is_loaded` is True."""
 
     current: Model
@@ -349,7 +346,7 @@ def _value(pair: KeyValue, hint: Any) -> Any:
     return pair.value.decode() if is_text and not isinstance(found, str) else found
 
 
-class SettingsView(Generic[Model]):
+class SettingsView[Model]:
     """What `Settings` and `BlockingSettings` offer alike."""
 
     def __init__(self, loader: SettingsLoader[Model], usage: str) -> None:
@@ -372,7 +369,7 @@ class SettingsView(Generic[Model]):
             raise ValueError("a settings object can be entered only once: create a new one with client.settings()")
 
 
-class Settings(SettingsView[Model], AbstractAsyncContextManager["Settings[Model]"]):
+class Settings[Model](SettingsView[Model], AbstractAsyncContextManager["Settings[Model]"]):
     """The newest valid settings of a program, as an object of its own class; made by `Client.settings`.
 
         @dataclass(frozen=True)
@@ -440,7 +437,7 @@ class Settings(SettingsView[Model], AbstractAsyncContextManager["Settings[Model]
         return self._loader.current
 
 
-class BlockingSettings(SettingsView[Model], AbstractContextManager["BlockingSettings[Model]"]):
+class BlockingSettings[Model](SettingsView[Model], AbstractContextManager["BlockingSettings[Model]"]):
     """The newest valid settings of a program, as an object of its own class; made by `BlockingClient.settings`.
 
         @dataclass(frozen=True)

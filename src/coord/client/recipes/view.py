@@ -11,7 +11,7 @@ from collections import OrderedDict, deque
 from collections.abc import AsyncIterator, ItemsView, Iterable, Iterator, KeysView, Mapping, ValuesView
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from types import CodeType
-from typing import TYPE_CHECKING, Final, NamedTuple, Self, TypeVar, overload
+from typing import TYPE_CHECKING, Final, NamedTuple, Self, overload
 from weakref import WeakSet
 
 from coord.client.driver import Driver
@@ -27,8 +27,6 @@ from coord.types import KeyValue, Revision
 if TYPE_CHECKING:
     from coord.client.sync.driver import BlockingDriver
 
-
-Default = TypeVar("Default")
 
 _QUEUED_MAX: Final = 10_000
 _QUEUED_BYTES_MAX: Final = 16 * MIB
@@ -190,7 +188,7 @@ class PrefixView(Mapping[bytes, bytes]):
     def get(self, key: Key, /) -> bytes | None: ...
 
     @overload
-    def get(self, key: Key, /, default: bytes | Default) -> bytes | Default: ...
+    def get[Default](self, key: Key, /, default: bytes | Default) -> bytes | Default: ...
 
     def get(self, key: Key, /, default: object = None) -> object:
         """Return the value of `key`, or `default` if it is absent. The key, text or bytes, includes the prefix.

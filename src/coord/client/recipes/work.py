@@ -19,7 +19,7 @@ from coord.client.recipes.bridge import run_steps, watched_exit
 from coord.client.recipes.lease.deadline import LeaseDeadline, call_until_lost
 from coord.client.recipes.lock.contender import Contender
 from coord.client.recipes.lock.held import Held, HeldOnLoop
-from coord.client.recipes.lock.lock import AcquirableLock, Block, BlockingOwnershipT, LockContext, OwnershipT
+from coord.client.recipes.lock.lock import AcquirableLock, Block, BlockingOwnership, LockContext, Ownership
 from coord.client.recipes.runner import run
 from coord.client.requests import Request
 from coord.client.responses import TxnResponse
@@ -137,7 +137,7 @@ class HeldWork(HeldOnLoop):
         self.has_finished = True
 
 
-class WorkContext(LockContext[OwnershipT]):
+class WorkContext[OwnershipT: Ownership](LockContext[OwnershipT]):
     """Holds a queue item or a job run during an `async with` block, and records the block's outcome.
 
     The block exits without an exception only if the cluster has recorded the success.
@@ -158,7 +158,7 @@ class WorkContext(LockContext[OwnershipT]):
         return await super().__aexit__(kind, error, trace)
 
 
-class BlockingWorkContext(AcquirableLock[BlockingOwnershipT]):
+class BlockingWorkContext[BlockingOwnershipT: BlockingOwnership](AcquirableLock[BlockingOwnershipT]):
     """Holds a queue item or a job run during a `with` block, and records the block's outcome."""
 
     @watched_exit

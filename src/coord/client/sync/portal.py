@@ -13,7 +13,7 @@ from collections import deque
 from collections.abc import Callable, Coroutine, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from attrs import evolve
 
@@ -35,7 +35,6 @@ from coord.loops.on_threads.scopes import Nursery, Scope
 from coord.protocol.client_protocol import milliseconds
 from coord.system.running_threads import await_threads
 
-Outcome = TypeVar("Outcome")
 CLOSE_S: Final = 1.0
 """How long `close` waits for the client's thread, beyond the time for revoking leases."""
 _CLOSED: Final = "the client is closed"
@@ -138,7 +137,7 @@ class Portal:
         """Have the client's thread call a function soon, without waiting for it."""
         self._scheduler.post(call)
 
-    def run(
+    def run[Outcome](
         self, function: Callable[..., Coroutine[Any, Any, Outcome]], *arguments: Any, idle: threading.Lock | None = None
     ) -> Outcome:
         """Run a function on the event loop, and return its outcome. Raises what the function raises.
@@ -156,7 +155,9 @@ class Portal:
         outcome: Outcome = waiting.outcome
         return outcome
 
-    async def run_async(self, function: Callable[..., Coroutine[Any, Any, Outcome]], *arguments: Any) -> Outcome:
+    async def run_async[Outcome](
+        self, function: Callable[..., Coroutine[Any, Any, Outcome]], *arguments: Any
+    ) -> Outcome:
         """Run a function on the client's event loop like `run`, but without blocking the program's own loop."""
         waiting = _Waiter()
         scope = Scope(self._scheduler)

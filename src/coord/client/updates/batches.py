@@ -8,14 +8,14 @@ from __future__ import annotations
 import math
 from collections.abc import Hashable
 from copy import copy
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final
 
 from attrs import define, field
 
 from coord.client.core.retry import attempt_timeout_s, closed_before_answer, timed_out
 from coord.client.driver import Driver
 from coord.client.log import LOG
-from coord.client.requests import Answer, Request, range_
+from coord.client.requests import Request, range_
 from coord.client.updates.aio import call_time, rounded, too_late
 from coord.client.updates.turns import Seen, Turn
 from coord.errors import ClientClosed, OutcomeUnknown
@@ -26,11 +26,10 @@ READ_EVERY: Final = 8
 
 A client that always wrote from its cached value would be a round trip ahead of its rivals. It would never lose a race,
 so it would never rest, and even rivals that are as near to the cluster would starve."""
-Result = TypeVar("Result")
 
 
 @define(eq=False)
-class Share(Generic[Result]):
+class Share[Result]:
     """One caller's part in a shared write."""
 
     timeout: float
@@ -62,15 +61,12 @@ class Share(Generic[Result]):
         return self.outcome
 
 
-AnyShare = TypeVar("AnyShare", bound=Share[Any])
-
-
 class NobodyWaitsError(Exception):
     """All shares of an attempt have ended, so the attempt must send nothing more."""
 
 
 @define(eq=False)
-class Batch(Generic[AnyShare]):
+class Batch[AnyShare: Share[Any]]:
     """The waiting calls for one key, which are combined into shared writes.
 
     A separate task sends the writes. If one of the callers did, its cancellation would lose the answer for all of them.
@@ -187,12 +183,12 @@ class Batch(Generic[AnyShare]):
         kvs = (await self._ask(range_(self.key, {}, 0))).kvs
         return Seen.of(kvs[0] if kvs else None)
 
-    async def _ask(self, request: Request[Answer]) -> Answer:
+    async def _ask[Answer](self, request: Request[Answer]) -> Answer:
         """Make a request that does not change the key."""
         self._in_time()
         return await self._call(request)
 
-    async def _send(self, turn: Turn, request: Request[Answer]) -> Answer:
+    async def _send[Answer](self, turn: Turn, request: Request[Answer]) -> Answer:
         """Send the write that contains all shares in `sharing`."""
         # If the node does not answer, try another node early enough for the share with the shortest timeout.
         request.attempt_timeout_s = attempt_timeout_s(turn.timeout)
@@ -211,7 +207,7 @@ class Batch(Generic[AnyShare]):
                 share.may_be_applied = is_in_doubt
         return answer
 
-    async def _call(self, request: Request[Answer]) -> Answer:
+    async def _call[Answer](self, request: Request[Answer]) -> Answer:
         """Make a request with the longest time that any share has left, so that none is cut short by another."""
         self.most_patient = max(self.sharing, key=lambda share: share.deadline)
         try:

@@ -96,7 +96,7 @@ def record_of(item_id: bytes, *stored: KeyValue) -> Record:
         found = {"overruns": 0} | json.loads(stored[0].value)
         record = Record(**{name: type(getattr(new, name))(found[name]) for name in fields_dict(Record)})
         record.encode()
-    except (LookupError, TypeError, ValueError, OverflowError, RecursionError):
+    except LookupError, TypeError, ValueError, OverflowError, RecursionError:
         return new
     return record if is_id(record.first_id.encode()) else new
 

@@ -215,7 +215,7 @@ def _are_among(urls: Iterable[Url], others: Iterable[Url]) -> bool:
 def _addresses(url: Url) -> set[object]:
     try:
         return {found[4][:2] for found in socket.getaddrinfo(url.host, url.port, type=socket.SOCK_STREAM)}
-    except (OSError, UnicodeError):
+    except OSError, UnicodeError:
         return {(url.host, url.port)}
 
 

@@ -66,7 +66,7 @@ def read_yaml(text: str) -> list[tuple[str, str, str]]:
         # part, so that the password is not printed.
         problem = re.sub(r"(alias|handle) .*", rf"\1 {HIDDEN}", str(error.problem))
         raise ValueError(f"line {line}: {problem}; {_WANTED}") from None
-    except (yaml.YAMLError, RecursionError):
+    except yaml.YAMLError, RecursionError:
         raise ValueError(f"the file contains control characters, or is nested too deeply; {_WANTED}") from None
     if len(documents) > 1:
         raise ValueError("the file contains several YAML documents: remove the --- line between the settings")

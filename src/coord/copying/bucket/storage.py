@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from datetime import timedelta
 from functools import partial
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Final
 
 import obstore
 from attrs import frozen
@@ -46,8 +46,6 @@ _TAIL_BYTES: Final = 64
 """Snapshots of coord and etcd end with a SHA-256 of their content, so comparing this many final bytes is enough to
 identify a snapshot."""
 _ERRORS: Final = (BaseError, OSError, ValueError)
-
-T = TypeVar("T")
 
 
 @frozen
@@ -222,7 +220,7 @@ class Storage:
                     return
             raise
 
-    def _ask(self, action: str, url: BucketUrl, send: Callable[[], T]) -> T:
+    def _ask[T](self, action: str, url: BucketUrl, send: Callable[[], T]) -> T:
         """Send an idempotent request, and retry it if the response is lost.
 
         `obstore` retries most lost requests by itself, but not a delete, nor a listing whose response is cut off.

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import Executor, Future, ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from attrs import define, field
 
@@ -30,7 +30,6 @@ from coord.protocol.ops import Op
 Item = tuple[bytes, bytes, int]
 """A key to import, as (key, value, lease id)."""
 
-_Result = TypeVar("_Result")
 
 _NESTED: Final = 16
 """A small import is written as one transaction with three levels of nesting, and this many operations per list. Only
@@ -150,7 +149,7 @@ class Batch:
         self._size_bytes = 0
         self._locks.clear()
 
-    def _through_limit(self, call: Callable[..., _Result], *arguments: object) -> _Result:
+    def _through_limit[Result](self, call: Callable[..., Result], *arguments: object) -> Result:
         """Call `call`, and keep retrying while the cluster rejects it because one of the user's limits is reached.
 
         An import that gave up at a limit would have to start from scratch, and would never get any further (S53).
@@ -179,7 +178,7 @@ class Batch:
         try:
             if not self._replaces_leased:
                 spare()
-        except (Unimplemented, FailedPrecondition):
+        except Unimplemented, FailedPrecondition:
             # `IMPORT_SPARE`, which asks the cluster not to overwrite keys that have another lease, needs a newer
             # cluster version. Continue without that protection. If the error has another cause, the commit below fails
             # too.

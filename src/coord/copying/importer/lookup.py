@@ -32,7 +32,7 @@ def read_keys(client: BlockingClient, keys: Iterable[bytes]) -> Iterator[KeyValu
     while len(ordered) - done >= _USEFUL_KEYS_MIN:
         try:
             page = for_commands.first_page(client, ordered[done], ordered[-1] + b"\0", _PAGE_KEYS)
-        except (PermissionDenied, ResourceExhausted, DeadlineExceeded):
+        except PermissionDenied, ResourceExhausted, DeadlineExceeded:
             break  # the user may not read the keys in between, or their values are too large
         yield from (pair for pair in page.kvs if pair.key in wanted)
         reached = bisect_right(ordered, page.kvs[-1].key) if page.more else len(ordered)
@@ -48,7 +48,7 @@ def _by_gets(client: BlockingClient, keys: list[bytes]) -> Iterator[KeyValue]:
         some = keys[start : start + _GETS_AT_ONCE]
         try:
             found = _get(client, some)
-        except (ResourceExhausted, DeadlineExceeded):
+        except ResourceExhausted, DeadlineExceeded:
             found = [pair for key in some for pair in _get(client, [key])]
         yield from found
 

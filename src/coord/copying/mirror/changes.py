@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import takewhile
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 from attrs import define, field, frozen
 
@@ -15,7 +15,6 @@ Pair = tuple[bytes, bytes, int]
 """A key, its value and its lease."""
 CHANGE_BYTES: Final = 32
 """The estimated overhead of one change or compare in a request, in addition to its key and value."""
-_Row = TypeVar("_Row", bound=tuple[Any, ...])
 
 
 class Record(NamedTuple):
@@ -243,7 +242,9 @@ def differences(
             yield Change(*one[:2])
 
 
-def by_key(wanted: Iterable[_Row], found: Iterable[_Row]) -> Iterator[tuple[_Row | None, _Row | None]]:
+def by_key[Row: tuple[Any, ...]](
+    wanted: Iterable[Row], found: Iterable[Row]
+) -> Iterator[tuple[Row | None, Row | None]]:
     """Join two streams of rows that are sorted by their first item, the key. A stream that lacks a key gives None."""
     rest = iter(found)
     pair = next(rest, None)

@@ -68,7 +68,7 @@ class Checkpoint:
             revision, part, at_s = (int(fields[name]) for name in ("revision", "part", "time"))
             batch, began_at = (int(fields.get(name, 0)) for name in ("batch", "began_at"))
             return cls(int(fields["source"], 16), prefix, fields["owner"], revision, part, at_s, batch, began_at)
-        except (ValueError, KeyError, TypeError):
+        except ValueError, KeyError, TypeError:
             raise ValueError(
                 f"a key below '{CHECKPOINTS.decode()}', where mirrors record their progress, has a value that is not "
                 f"a mirror's checkpoint: {value[:100]!r}"

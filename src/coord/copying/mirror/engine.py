@@ -38,7 +38,7 @@ from coord.copying.mirror.json_client import (
 )
 from coord.copying.mirror.key_filter import KeyMapping, is_skipped
 from coord.copying.mirror.own_writes import OwnWrites
-from coord.copying.mirror.retries import FAILURES_MAX, Result, Retries
+from coord.copying.mirror.retries import FAILURES_MAX, Retries
 from coord.copying.mirror.verification import TargetCompacted, Verification, refusal, replace_advice
 from coord.errors import Compacted, ResourceExhausted
 from coord.protocol.locks import is_named_after
@@ -182,7 +182,7 @@ class Mirror:
         """Mirror forever. Raises `CommandError` if another mirror takes over, or a cluster refuses a request."""
         self.persist(self._sync, math.inf)
 
-    def persist(self, work: Callable[[], Result], failures_max: float = FAILURES_MAX) -> Result:
+    def persist[Result](self, work: Callable[[], Result], failures_max: float = FAILURES_MAX) -> Result:
         """Call `work` and return its result. After a temporary failure, reload the target's checkpoint and retry."""
         is_checkpoint_known = True
 
@@ -318,7 +318,7 @@ class Mirror:
             self.left_alone.clear()
             try:
                 self._write_all(self._differences(clearance, revision), revision)
-            except (Compacted, _KeyConflict):
+            except Compacted, _KeyConflict:
                 continue
             self._is_copy_due = False
             self.lag.reached(revision)

@@ -17,7 +17,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager, suppress
 from http.client import HTTPConnection, HTTPException, HTTPResponse, IncompleteRead, RemoteDisconnected
 from itertools import islice
-from typing import Any, Final, Protocol, TypeVar
+from typing import Any, Final, Protocol
 
 import orjson
 from attrs import define, field, frozen
@@ -33,7 +33,6 @@ from coord.transport.tls.context import Tls
 from coord.transport.tls.socket import explain as tls_reason
 from coord.types import prefix_end
 
-Answer = TypeVar("Answer")
 Json = dict[str, Any]
 
 _CODES: Final[Mapping[int, Code]] = dict(zip([1, 2, 3, 4, 5, *range(7, 17)], Code, strict=True))
@@ -132,7 +131,7 @@ class _Gateway:
             data = _body(response, bytes_max)
         try:
             answer: Json = {**orjson.loads(data)}
-        except (ValueError, TypeError, RecursionError):
+        except ValueError, TypeError, RecursionError:
             reason = data[:_QUOTED_BYTES].decode("utf-8", "replace").strip()
             raise _NoGateway(f"HTTP status {response.status}, {reason}") from None
         if response.status == 200:
@@ -302,7 +301,7 @@ class Cluster:
 
     # ---- how calls are made
 
-    def _with_failover(self, call: Callable[[], Answer]) -> Answer:
+    def _with_failover[Answer](self, call: Callable[[], Answer]) -> Answer:
         """Run `call`, trying each endpoint in turn if a node is unreachable or not ready."""
         failures = []
         hint = ""
@@ -326,7 +325,7 @@ class Cluster:
             self._next = (self._next + 1) % len(self.endpoints)
         raise MirrorError(f"the {self.role} cannot be reached: {'; '.join(failures)}", hint, is_transient=True)
 
-    def _with_login(self, call: Callable[[], Answer]) -> Answer:
+    def _with_login[Answer](self, call: Callable[[], Answer]) -> Answer:
         if self.user and not self._token:
             self._login()
         try:
@@ -377,7 +376,7 @@ class Cluster:
                 # before, take that error to mean that there is no gRPC either.
                 if not self.id and isinstance(_error(answers[-1].get("error", {})), ResourceExhausted):
                     raise error
-            except (OSError, HTTPException, ValueError):
+            except OSError, HTTPException, ValueError:
                 self.close()
                 self._lacks_gateway = False
                 # The response was not JSON, and gRPC has failed too. If the cluster has answered before (its id is

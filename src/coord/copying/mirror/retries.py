@@ -3,14 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Final, TypeVar
+from typing import Final
 
 from attrs import define
 
 from coord.command_base.wait import Wait
 from coord.copying.mirror.json_client import MirrorError
-
-Result = TypeVar("Result")
 
 FAILURES_MAX: Final = 120
 """The most retries for a finite task, such as a cutover. That is enough to outlast a restart of a cluster."""
@@ -31,7 +29,7 @@ class Retries:
         """Record that both clusters have accepted the mirror's credentials, so that later denials are retried."""
         self._denials_left = DENIALS_MAX
 
-    def run(self, work: Callable[[], Result], failures_max: float = FAILURES_MAX) -> Result:
+    def run[Result](self, work: Callable[[], Result], failures_max: float = FAILURES_MAX) -> Result:
         """Call `work` until it succeeds. Raises its `MirrorError` if that is permanent, or after too many failures."""
         failures = 0
         wait = Wait(pause_s=self.pause_s, pause_s_max=self.pause_s)

@@ -214,7 +214,7 @@ def _camel(name: str) -> str:
     return first + "".join(word.capitalize() for word in others)
 
 
-def _steps(name: str, data: bytes) -> tuple[Message, Generator[None, None, None]]:
+def _steps(name: str, data: bytes) -> tuple[Message, Generator[None]]:
     """Parse `data`, and return an empty value list for the message `name`, with a generator that fills it in."""
     try:
         value = orjson.loads(data)

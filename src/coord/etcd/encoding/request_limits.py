@@ -27,7 +27,7 @@ DEPTH_MAX: Final = 2 * TXN_DEPTH_MAX + 1
 operation), and a response has a header below the deepest level."""
 
 
-def in_steps(name: str, fill: Fill, *first: Any) -> Generator[None, None, None]:
+def in_steps(name: str, fill: Fill, *first: Any) -> Generator[None]:
     """Decode a request, and yield between steps. Raises `ApiError` as soon as the request exceeds a limit."""
     todo: Todo = deque((first,))
     fields = messages = paused_at = 0

@@ -54,7 +54,7 @@ def read_restored_log(directory: Path) -> RestoredLog | None:
         start = file.read(MIB)
     try:
         return _parse(start)
-    except (DecodeError, ValueError, KeyError, TypeError):
+    except DecodeError, ValueError, KeyError, TypeError:
         return None
 
 

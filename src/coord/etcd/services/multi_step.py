@@ -11,7 +11,7 @@ from abc import abstractmethod
 from collections.abc import Awaitable, Callable, Generator, Mapping
 from functools import partial
 from math import inf
-from typing import Any, ClassVar, TypeVar
+from typing import Any, ClassVar
 
 import trio
 from attrs import frozen
@@ -24,8 +24,6 @@ from coord.etcd.status import status_of
 from coord.limits import PROGRAM_NAME_CHARACTERS_MAX
 from coord.protocol.locks import LockState, LockWait
 from coord.protocol.ops import Method, Notification
-
-T = TypeVar("T")
 
 
 @frozen
@@ -58,7 +56,7 @@ class Wait:
     timeout_s: float = inf
 
 
-Steps = Generator[Request | AwaitChange | LockWait | Wait, tuple[int, Any], T]
+type Steps[T] = Generator[Request | AwaitChange | LockWait | Wait, tuple[int, Any], T]
 """The generator that implements a multi-step call. Yielding a `LockWait` returns the node's final reply to that wait,
 or raises `CallerGone` if the client has gone."""
 
@@ -150,7 +148,7 @@ class MultiStepCall(StreamHandler):
                 self._watcher = None
             try:
                 step = self._steps.send(answer) if error is None else self._steps.throw(error)
-            except (StopIteration, CallerGone):
+            except StopIteration, CallerGone:
                 return
             except ApiError as refusal:
                 self.send_error(refusal)

@@ -77,7 +77,7 @@ def read_signers(ca_file: Path, key_file: Path, now: datetime) -> tuple[KeyPair,
         state = parse_ca_state(read_pem(key_file).decode("ascii", "ignore"))
     # The key file has no state of a CA rotation, so read it as an ordinary CA key. If the file is unreadable or
     # invalid, `read_ca_files` reports that.
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return (ca := read_ca_files(ca_file, key_file, now)), ca
     return _pair(state, state.signing_key), _pair(state, state.keys[0])
 

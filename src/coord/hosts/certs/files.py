@@ -210,7 +210,7 @@ def _key_problem(path: Path, certificate: x509.Certificate) -> str:
 def _exists(path: Path) -> bool:
     try:
         path.stat()
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return False
     except OSError as error:
         raise CommandError(f"cannot read {path}: {error.strerror}") from None

@@ -104,7 +104,7 @@ def is_signed(certificate: x509.Certificate, by: x509.Certificate) -> bool:
     """Return True if `certificate` was issued directly by the certificate `by`."""
     try:
         certificate.verify_directly_issued_by(by)
-    except (ValueError, TypeError, InvalidSignature):
+    except ValueError, TypeError, InvalidSignature:
         return False
     return True
 

@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from attrs import evolve, frozen
 
@@ -27,8 +27,6 @@ from coord.hosts.kubernetes.members import Members, connect
 from coord.hosts.kubernetes.release import FOUNDED, Release, StatefulSet
 from coord.hosts.kubernetes.rollout import Rollout
 from coord.hosts.kubernetes.teams import Teams
-
-Result = TypeVar("Result")
 
 _PAUSE_S: Final = 1.0
 _SECRET_WAIT_S: Final = 3.0
@@ -150,7 +148,7 @@ class Job:
                 f"{'; '.join(filter(None, (error.text, error.hint)))}"
             )
 
-    def _repeat(self, step: Callable[[], Result], *, is_hook: bool = True) -> Result:
+    def _repeat[Result](self, step: Callable[[], Result], *, is_hook: bool = True) -> Result:
         said = ""
         wait = Wait(self.deadline - time.monotonic(), pause_s_max=_PAUSE_S)
         while True:

@@ -86,7 +86,7 @@ def contact(url: Url, context: ssl.SSLContext, pin: bytes = b"") -> Contact:
         ca = (earlier if earlier and ca_pin(earlier) == pin else page["ca"]).encode("ascii").decode()
         timers_ms = {name: int(ms) for name, ms in page.get("timers_ms", {}).items() if name in TIMERS}
         return Contact(url, parse_url(page["peer_url"]), ca, time.time() - page["time"], timers_ms)
-    except (ValueError, TypeError, KeyError, AttributeError, OverflowError, RecursionError):
+    except ValueError, TypeError, KeyError, AttributeError, OverflowError, RecursionError:
         raise CommandError(f"{url.authority} is not a coord node: its answer has an unexpected format") from None
 
 

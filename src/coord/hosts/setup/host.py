@@ -8,7 +8,7 @@ import ssl
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext, suppress
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 from attrs import define
 
@@ -28,7 +28,6 @@ from coord.hosts.setup.systemd import Systemd
 from coord.text.shell import for_shell
 from coord.transport.tls.context import Tls
 
-Result = TypeVar("Result")
 _PAUSE_S_MAX: Final = 2.0
 _REPORT_S: Final = 5.0
 _REQUEST_S: Final = 15.0
@@ -134,7 +133,7 @@ class Host:
         """Raise `NotYetError` unless this host's node serves."""
         exchange.request(self.local_url, self.context(), "/readyz?exclude=non_learner")
 
-    def retry(self, step: Callable[[], Result], progress: Callable[[], object] = lambda: None) -> Result:
+    def retry[Result](self, step: Callable[[], Result], progress: Callable[[], object] = lambda: None) -> Result:
         """Retry `step` for as long as it fails with temporary errors, and periodically report what it is waiting for.
 
         S45: the timeout starts again whenever the value returned by `progress` changes.

@@ -52,7 +52,7 @@ def requires_keys(client: BlockingClient) -> bool | None:
     """
     try:
         status = key_status(client)
-    except (ApiError, ClientError):
+    except ApiError, ClientError:
         return None
     return None if status is None else status.requires_keys
 

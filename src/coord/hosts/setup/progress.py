@@ -68,7 +68,7 @@ def read_progress(path: Path) -> Progress | None:
         return Progress(**{names.get(key, key): value for key, value in {**json.loads(path.read_bytes())}.items()})
     except FileNotFoundError:
         return None
-    except (ValueError, TypeError):
+    except ValueError, TypeError:
         hint = (
             "restore the file from a copy; only the setup commands need it, so a node that is already set up still runs"
         )

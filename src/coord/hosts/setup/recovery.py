@@ -43,9 +43,9 @@ def serving_members(host: Host) -> list[str]:
         try:
             with host.client([url]) as client:
                 client.member_list(timeout=_ELECTIONS * host.config.election_timeout_ms / 1000)
-        except (Unavailable, DeadlineExceeded):
+        except Unavailable, DeadlineExceeded:
             return False
-        except (ApiError, ConnectionFailed):
+        except ApiError, ConnectionFailed:
             # An error other than a lost quorum or a timeout still counts as serving. For example, the cluster may no
             # longer accept this host's certificate key.
             pass
@@ -94,7 +94,7 @@ class Recovery(Host):
         with self.stopped(), self.keeping_owner():
             try:
                 self._recover_data(confirm, force)
-            except (CommandError, NodeError, KeyboardInterrupt):
+            except CommandError, NodeError, KeyboardInterrupt:
                 if was_running and self.systemd:
                     self.systemd.start()
                 elif was_running:

@@ -92,7 +92,7 @@ def take_step(client: BlockingClient, status: CaStatus, wait_s: float) -> CaStat
     """Start a CA rotation or advance it by one step, and wait until all reachable members have caught up."""
     try:
         for_commands.send(client, Request(False, Method.CA_STEP, list(status.rank), lambda *_: None))
-    except (Unavailable, OutcomeUnknown):
+    except Unavailable, OutcomeUnknown:
         # The step may have been taken anyway, by an attempt whose response was lost or by another command. Fail only if
         # it was not.
         if _status(client).rank[0] == status.rank[0]:

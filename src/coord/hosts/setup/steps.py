@@ -267,7 +267,7 @@ class Setup(Host):
                 is_removed = (
                     membership.member_at(client, self.peer_url) is None and self._progress.stage is Stage.MEMBER
                 )
-        except (Unavailable, DeadlineExceeded):
+        except Unavailable, DeadlineExceeded:
             return
         except ConnectionFailed as error:
             is_removed = ConnectionCause.CERTIFICATE_REFUSED in error.causes.values()

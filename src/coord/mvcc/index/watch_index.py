@@ -7,17 +7,13 @@ lookup for each length in use. All other intervals are in a balanced tree.
 from __future__ import annotations
 
 from collections.abc import Callable, Hashable, Iterable
-from typing import Generic, TypeVar
 
 from coord.mvcc.index.interval_tree import IntervalTree
 from coord.protocol.intervals import FROM_KEY
 from coord.types import prefix_end
 
-K = TypeVar("K")
-T = TypeVar("T")
 
-
-class _Bucket(dict[Hashable, T]):
+class _Bucket[T](dict[Hashable, T]):
     """Holds the watchers of one interval by name, if there are several.
 
     A single watcher is stored directly, because this dict takes 200 bytes.
@@ -26,7 +22,7 @@ class _Bucket(dict[Hashable, T]):
     __slots__ = ()
 
 
-class WatchIndex(Generic[T]):
+class WatchIndex[T]:
     """Finds watchers by the key interval that they watch.
 
     `name_of` returns a name that distinguishes watchers of the same interval. By default, a watcher is its own name.
@@ -93,7 +89,7 @@ class WatchIndex(Generic[T]):
                 matches += _members(self._intervals[interval])
         return matches
 
-    def _add(self, table: dict[K, T | _Bucket[T]], place: K, watcher: T) -> None:
+    def _add[K](self, table: dict[K, T | _Bucket[T]], place: K, watcher: T) -> None:
         found = table.get(place)
         if found is None:
             table[place] = watcher
@@ -102,7 +98,7 @@ class WatchIndex(Generic[T]):
         else:
             table[place] = _Bucket({self._name_of(found): found, self._name_of(watcher): watcher})
 
-    def _remove(self, table: dict[K, T | _Bucket[T]], place: K, watcher: T) -> None:
+    def _remove[K](self, table: dict[K, T | _Bucket[T]], place: K, watcher: T) -> None:
         found = table[place]
         if isinstance(found, _Bucket):
             del found[self._name_of(watcher)]
@@ -114,5 +110,5 @@ class WatchIndex(Generic[T]):
             del table[place]
 
 
-def _members(found: T | _Bucket[T]) -> Iterable[T]:
+def _members[T](found: T | _Bucket[T]) -> Iterable[T]:
     return found.values() if isinstance(found, _Bucket) else (found,)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections.abc import Callable, Generator, Iterator, Sequence
 from itertools import accumulate
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from attrs import evolve
 
@@ -37,9 +37,7 @@ Batch = list[bytes] | KeyStates
 RangeSlices = Generator[Batch, None, tuple[bool, int]]
 """A generator that yields the records of a range in batches, in order, and returns `(more, count)`. An empty batch
 tells the caller to let the event loop run."""
-_Result = TypeVar("_Result")
-_Pause = TypeVar("_Pause")
-_Pauses = Generator[list[bytes], None, _Result]
+type _Pauses[Result] = Generator[list[bytes], None, Result]
 """A helper generator for `RangeSlices`. It yields only empty batches, which let the event loop run, and returns a
 result."""
 
@@ -184,18 +182,20 @@ class RangeReader:
         self._check_compacted(revision)
         return self._index.keys_at(keys, revision)
 
-    def _count(self, request: RangeRequest, revision: int, pause: _Pause) -> Generator[_Pause, None, int]:
+    def _count[Pause](self, request: RangeRequest, revision: int, pause: Pause) -> Generator[Pause, None, int]:
         if not request.range_end:
             return len(self._living([request.key], revision))
         return (yield from self._paused(count_keys(self._index, *request.interval, revision), revision, pause))
 
-    def _paused(self, steps: Steps[_Result], revision: int, pause: _Pause) -> Generator[_Pause, None, _Result]:
+    def _paused[Result, Pause](
+        self, steps: Steps[Result], revision: int, pause: Pause
+    ) -> Generator[Pause, None, Result]:
         while True:
             self._check_compacted(revision)
             try:
                 next(steps)
             except StopIteration as stop:
-                result: _Result = stop.value
+                result: Result = stop.value
                 return result
             yield pause
 

@@ -25,7 +25,7 @@ _GROUP_MAX: Final = 1 << _GROUP_BITS
 _SUB_BITS: Final = 32
 
 
-def dead_positions(index: KeyIndex, revision: int) -> Generator[Sequence[Position], None, None]:
+def dead_positions(index: KeyIndex, revision: int) -> Generator[Sequence[Position]]:
     """Prune the index up to a compacted revision, and yield the positions of the obsolete records in batches.
 
     Reads at or above `revision` see no difference, so entries can be applied between batches. The caller passes each

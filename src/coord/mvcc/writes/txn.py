@@ -18,7 +18,7 @@ from coord.codec import NULL, array_head, uint
 from coord.limits import ANSWER_BYTES_MAX, RANGE_SLICE_KEYS, REPLY_BYTES_MAX
 from coord.mvcc.reads.ranges import RangeReader
 from coord.mvcc.records import Fields, decode_record, encode_record
-from coord.mvcc.slicing import WRITE_WORK, SliceBudget, Steps, T
+from coord.mvcc.slicing import WRITE_WORK, SliceBudget, Steps
 from coord.mvcc.writes.writer import Writer
 from coord.protocol.counters import COUNTER_BYTES_MAX, counter_of, fits
 from coord.protocol.intervals import interval
@@ -172,7 +172,7 @@ class Transaction:
                 yield
         return plan, requests
 
-    def _pinned(self, steps: Steps[T]) -> Steps[T]:
+    def _pinned[T](self, steps: Steps[T]) -> Steps[T]:
         """Run the steps of a read-only transaction, and raise `compacted` if its revision is compacted meanwhile."""
         self._budget = SliceBudget()
         self._is_read_only = True

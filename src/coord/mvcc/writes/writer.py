@@ -216,7 +216,7 @@ class Writer:
                     leases.move(key, lease, 0)
                 records.append(encode_record(key, create, mod, version, 0, value))
                 old_states.append(old)
-        except (NodeError, MemoryError):
+        except NodeError, MemoryError:
             raise
         except Exception:
             self.revision = mod - 1

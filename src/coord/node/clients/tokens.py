@@ -34,6 +34,6 @@ def content_of(token: str) -> list[Any]:
     """Return the content of a token without checking its signature. Use it only for tokens known to be genuine."""
     try:
         content: list[Any] = decode(urlsafe_b64decode(token.partition(".")[0]))
-    except (ValueError, DecodeError):
+    except ValueError, DecodeError:
         raise invalid_token() from None
     return content

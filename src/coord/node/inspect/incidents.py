@@ -182,7 +182,7 @@ class Incidents:
             self._has_news_of_users |= any(map(_OF_USERS.search, lines))
             if has_more and pages_left:
                 self._fetch(answer.member, pages_left)
-        except (KeyError, TypeError, ValueError):
+        except KeyError, TypeError, ValueError:
             return "its answer cannot be read"
         except ApiError as error:
             return error.text

@@ -237,6 +237,6 @@ def _document(value: bytes) -> tuple[str, str] | None:
     address, metadata = document
     try:
         text = json.dumps(metadata, separators=(",", ":"), allow_nan=False)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         text = ""
     return address, text if len(text) <= INSTANCE_METADATA_BYTES_LISTED else ""

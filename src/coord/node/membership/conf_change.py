@@ -334,7 +334,7 @@ def _checked_urls(peer_urls: Sequence[Any]) -> tuple[tuple[str, ...], tuple[str,
     """Validate peer URLs, and return them both normalized and as they were given. Raises `InvalidArgument`."""
     try:
         parsed = [parse_url(url) for url in peer_urls[: PEER_URLS_MAX + 1]]
-    except (ValueError, TypeError, AttributeError):
+    except ValueError, TypeError, AttributeError:
         parsed = []
     urls = tuple(str(url.plain) for url in parsed)
     if not urls or len(set(urls)) != len(urls) or len(urls) > PEER_URLS_MAX:

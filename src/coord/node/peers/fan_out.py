@@ -208,6 +208,6 @@ def _read(reply: CallReply) -> tuple[Any, str]:
         if not failed:
             return result, ""
         error = ApiError.from_wire(list(failed[0]))
-    except (DecodeError, TypeError, ValueError):
+    except DecodeError, TypeError, ValueError:
         return None, "its answer cannot be read"
     return None, OLDER_RELEASE if isinstance(error, Unimplemented) else error.text

@@ -5,17 +5,15 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from heapq import merge
 from itertools import islice
-from typing import Any, TypeVar
+from typing import Any
 
 from coord import errors
 from coord.codec import array_head, encode
 from coord.limits import RANGE_SLICE_BYTES, RANGE_SLICE_KEYS
 from coord.mvcc.slicing import Steps
 
-_Item = TypeVar("_Item")
 
-
-def sorted_list(items: Sequence[_Item], bytes_max: int, key: Callable[[_Item], Any] | None = None) -> Steps[bytes]:
+def sorted_list[Item](items: Sequence[Item], bytes_max: int, key: Callable[[Item], Any] | None = None) -> Steps[bytes]:
     """Return the encoded array of `items` in order. Raises `answer_too_large` if it has more than `bytes_max`."""
     runs: list[list[Any]] = []
     for begin in range(0, len(items), RANGE_SLICE_KEYS):

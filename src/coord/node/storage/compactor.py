@@ -58,7 +58,7 @@ class Compactor(Part):
     is_nearly_full: Callable[[], bool]
     removed: int = 0
     """Records removed by all compactions since the start."""
-    _steps: Generator[Sequence[Position], None, None] | None = None
+    _steps: Generator[Sequence[Position]] | None = None
     _revision: int = 0
     _removed_below: int = 0
     """The revision of the last compaction whose records have all been removed."""

@@ -15,7 +15,6 @@ from collections.abc import Callable
 from functools import partial
 from queue import SimpleQueue
 from time import perf_counter
-from typing import TypeVar
 
 import trio
 
@@ -27,14 +26,12 @@ CLOSE_TIMEOUT_S = 5.0
 """How long `close` waits for the thread, so that a hung disk cannot keep the process from exiting. The next start then
 recovers as it would after a crash."""
 
-T = TypeVar("T")
-
 
 def ignore(_: BaseException | None) -> None:
     """Ignore the outcome of a job. This callback is for jobs whose failure is harmless, such as cleanups."""
 
 
-async def run_on_worker(worker: Worker, job: Callable[[], T]) -> T:
+async def run_on_worker[T](worker: Worker, job: Callable[[], T]) -> T:
     """Run `job` on a worker. Return what it returns, or raise what it raises.
 
     If this call is cancelled, the job still runs. To undo it, submit another job after it.

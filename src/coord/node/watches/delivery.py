@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import TypeVar
 
 from attrs import define
 
@@ -24,10 +23,7 @@ _TRUE = b"\xf5"
 _FALSE = b"\xf4"
 
 
-R = TypeVar("R", Watch, WatcherGroup, Watch | WatcherGroup)
-
-
-def receivers_of(
+def receivers_of[R: (Watch, WatcherGroup, Watch | WatcherGroup)](
     changes: Sequence[RawEvent], match: Callable[[bytes], Iterable[R]]
 ) -> dict[Sink, dict[R, list[RawEvent]]] | None:
     """Match a revision's changes to the watches or watch groups that want them, grouped by connection.
@@ -68,7 +64,7 @@ class Delivery:
 
     Elapsed time would be a poor measure, because most of the cost comes later, when the connections are flushed."""
 
-    def deliver(
+    def deliver[R: (Watch, WatcherGroup, Watch | WatcherGroup)](
         self, sink: Sink, revision: int, wanted: Mapping[R, list[RawEvent]]
     ) -> tuple[Sequence[Watch], Sequence[Watch]]:
         """Send one revision to the watches of a connection. Watches with identical events share one notification.
@@ -111,7 +107,7 @@ class Delivery:
             events.append(event)
         return events
 
-    def send(
+    def send[R: (Watch, WatcherGroup, Watch | WatcherGroup)](
         self, receivers: Sequence[R], revision: int, count: int, events: Sequence[bytes], more: bool | None = None
     ) -> None:
         """Send `count` events to receivers of one connection. For a fragment, `more` says if another follows."""

@@ -63,7 +63,7 @@ def parse_token(text: str) -> Token | None:
     digits = text.removeprefix(TOKEN_PREFIX).upper()
     try:
         items = decode(b32decode(digits + "=" * (-len(digits) % 8))[:-_CHECKSUM_BYTES])
-    except (ValueError, DecodeError):
+    except ValueError, DecodeError:
         return None
     if type(items) is not list or list(map(type, items)) not in (_TYPES, [*_TYPES, int]):
         return None

@@ -42,7 +42,7 @@ class MemberKeys:
             found = json.loads(text)
             keys = {int(member, 16): bytes.fromhex(key) for member, key in found["keys"].items()}
             return MemberKeys(int(found["cluster"], 16), int(found["index"]), keys)
-        except (ValueError, TypeError, KeyError, AttributeError, OverflowError, RecursionError):
+        except ValueError, TypeError, KeyError, AttributeError, OverflowError, RecursionError:
             raise ValueError("the text is not a valid list of the members' registered keys") from None
 
 

@@ -117,7 +117,7 @@ class JoinService:
             join_secret, name = headers["coord-claim"], unquote(headers["coord-name"])
             url = parse_url(headers["coord-peer-url"]).plain
             host_key = bytes.fromhex(headers.get("coord-key", ""))
-        except (KeyError, ValueError):
+        except KeyError, ValueError:
             token = None
         if token is None or len(host_key) not in (0, FINGERPRINT_BYTES):
             raise RefusedError(400, "this is not a valid request from 'coord join'")
@@ -228,7 +228,7 @@ class JoinService:
         try:
             with trio.fail_after(_DIAL_S):
                 await (await trio.open_tcp_stream(url.host, url.port)).aclose()
-        except (OSError, trio.TooSlowError):
+        except OSError, trio.TooSlowError:
             remedy = "check --address, and open that port in the firewall"
             raise RefusedError(409, f"{self.node.name} cannot reach {url.authority}: {remedy}") from None
 

@@ -19,7 +19,7 @@ from attrs import define, field
 from coord.client.batched_reads import together
 from coord.client.requests import Request
 from coord.client.responses import Header
-from coord.client.steps import CallAll, CallCluster, Outcome, Reply, Steps
+from coord.client.steps import CallAll, CallCluster, Reply, Steps
 from coord.client.work_keys import catalog, records
 from coord.client.work_keys.catalog import Entry
 from coord.client.work_keys.job_status import JobStatus, status_or_error
@@ -134,7 +134,7 @@ class CatalogCounter:
         metrics.jobs_overdue = sum(job.is_overdue(now_s * 1000) for job in jobs)
         metrics.queues_and_jobs_counted_at_seconds = int(now_s)
 
-    async def _run(self, steps: Steps[Outcome]) -> Outcome:
+    async def _run[Outcome](self, steps: Steps[Outcome]) -> Outcome:
         try:
             step = next(steps)
             while True:

@@ -46,7 +46,7 @@ def read_totals(now: float, slow_requests: int) -> Totals:
     ran_s = time.thread_time()
     try:
         busy_s = sum(map(int, Path("/proc/thread-self/schedstat").read_text().split()[:2])) / 1e9
-    except (OSError, ValueError):
+    except OSError, ValueError:
         busy_s = ran_s
     return Totals(now, busy_s, ran_s, slow_requests)
 

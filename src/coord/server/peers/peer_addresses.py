@@ -109,5 +109,5 @@ def _read(path: Path) -> dict[str, list[str]]:
         with path.open("rb") as file:
             found = json.loads(file.read(MIB))
         return {host: [one for one in addresses if address_of(one, 0)] for host, addresses in found.items()}
-    except (OSError, ValueError, TypeError, AttributeError, RecursionError):
+    except OSError, ValueError, TypeError, AttributeError, RecursionError:
         return {}

@@ -8,7 +8,6 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
-from typing import TypeVar
 
 import trio
 from attrs import define, field
@@ -22,8 +21,6 @@ from coord.server.off_loop import Latest
 from coord.server.tls.self_signed import SelfSignedCertificate
 from coord.text.shell import for_shell
 from coord.transport.tls.context import read_pem
-
-Result = TypeVar("Result")
 
 
 def read_ca_state(config: ServeConfig) -> CaState:
@@ -99,7 +96,7 @@ def _text(path: Path) -> str:
     return read_pem(path).decode("ascii", "ignore")
 
 
-async def _in_thread(work: Callable[[], Result]) -> Result:
+async def _in_thread[Result](work: Callable[[], Result]) -> Result:
     try:
         return await trio.to_thread.run_sync(work, abandon_on_cancel=True)
     except (OSError, ValueError, RuntimeError) as error:

@@ -248,7 +248,7 @@ class _Replay:
                     entry = read_entry(index, data)
                     EntryKind(entry[0])  # An unknown kind may be a change whose time this release cannot find.
                     time_ms = _time_of(entry, chunk, archived_ms)
-                except (NodeError, ValueError, TypeError, LookupError):
+                except NodeError, ValueError, TypeError, LookupError:
                     return self.moment.time_ms > archived_ms
                 if time_ms:
                     return time_ms <= self.moment.time_ms

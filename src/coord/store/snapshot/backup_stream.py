@@ -27,7 +27,7 @@ class BackupStream:
     """The size of the whole file. Until the last fragment, this is an estimate, which is always greater than `end`."""
     head: SnapshotHead | None = None
     """The snapshot's index, term, size and hash. It is None until the last fragment has been produced."""
-    _fragments: Generator[bytes, None, None] = field(init=False)
+    _fragments: Generator[bytes] = field(init=False)
 
     def __attrs_post_init__(self) -> None:
         self._fragments = self._make()
@@ -45,7 +45,7 @@ class BackupStream:
         """Release the view of the store."""
         self._fragments.close()
 
-    def _make(self) -> Generator[bytes, None, None]:
+    def _make(self) -> Generator[bytes]:
         with self._engine.view() as view:
             encoder = SnapshotEncoder(view, self._pause, is_backup=True)
             for buffers in encoder.chunks():

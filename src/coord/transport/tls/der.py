@@ -25,7 +25,7 @@ def key_of(certificate: bytes) -> bytes:
         # The public key is the fifth SEQUENCE, after the signature algorithm, issuer, validity and subject (RFC 5280
         # §4.1).
         info = [content for tag, content in items(signed) if tag == SEQUENCE][4]
-    except (ValueError, IndexError, StopIteration):
+    except ValueError, IndexError, StopIteration:
         return b""
     size = len(info).to_bytes(-(-len(info).bit_length() // 8), "big")
     head = (SEQUENCE,) if len(info) < 0x80 else (SEQUENCE, 0x80 | len(size))

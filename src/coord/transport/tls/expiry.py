@@ -49,7 +49,7 @@ def expiry_of(certificate: bytes) -> Expiry | None:
         # RFC 5280 §4.1: the first three SEQUENCEs are the signature algorithm, the issuer and the validity period.
         _, issuer, validity, *_ = (content for tag, content in items(signed) if tag == SEQUENCE)
         start, end = (_seconds(tag, text.decode()) for tag, text in items(validity))
-    except (ValueError, IndexError, StopIteration):
+    except ValueError, IndexError, StopIteration:
         return None
     return Expiry(end, end - (WARN_S if _OWN_CA in issuer else min(WARN_S, (end - start) / _LIFETIME_DIVISOR)))
 

@@ -57,7 +57,7 @@ def revoked_serials(crls: bytes) -> frozenset[int]:
             _, *after = dropwhile(lambda item: item[0] not in _TIMES, items(signed))
             for _, entry in items(b"".join(content for tag, content in after if tag == SEQUENCE)):
                 found.add(int.from_bytes(next(items(entry))[1], "big", signed=True))
-    except (ValueError, IndexError, StopIteration):
+    except ValueError, IndexError, StopIteration:
         raise ValueError(_NO_CRL) from None
     return frozenset(found)
 

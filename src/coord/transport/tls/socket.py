@@ -120,7 +120,7 @@ def _describe_certificate(tls: Any) -> str:
     try:
         # Use a private API, because no public method returns the certificate after a failed handshake.
         found = tls._sslobj.get_verified_chain()[0].get_info()
-    except (AttributeError, TypeError, IndexError, ssl.SSLError):
+    except AttributeError, TypeError, IndexError, ssl.SSLError:
         return ""
     subject, issuer = (", ".join(value for part in found[side] for _, value in part) for side in ("subject", "issuer"))
     names = ", ".join(name for kind, name in found.get("subjectAltName", ()) if kind in _HOSTS)

@@ -67,7 +67,7 @@ def _end_of(disk: Disk, path: Path, origin: Origin) -> tuple[int, int] | None:
         if archive.origin() == origin:
             for chunk in archive.chunks():
                 end = chunk.entries[-1][:2]
-    except (DamageError, DataDirError):
+    except DamageError, DataDirError:
         # The archive file ends in a partly written chunk, or is from a later release. Use the entries read so far: the
         # node will continue in a new file.
         pass

@@ -9,7 +9,7 @@ import sys
 from base64 import b64encode
 from collections import Counter
 from collections.abc import Callable, Sequence
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from coord.cli.global_flags import Settings
 from coord.cli.output.jsonl import text_field
@@ -18,8 +18,6 @@ from coord.cli.stdio import report_ignored, show
 from coord.client.admin.history import KeyChange
 from coord.text.quoting import quote
 from coord.types import KeyValue
-
-Item = TypeVar("Item")
 
 _SHOWN_BYTES: Final = 80
 _CONTEXT_BYTES: Final = 20
@@ -44,7 +42,7 @@ class Output:
         """Add one row: `line` is its text form and `fields` its JSON form, in which keys and values are still bytes."""
         self.rows([None], lambda _: line, lambda _: fields)
 
-    def rows(
+    def rows[Item](
         self, items: Sequence[Item], line_of: Callable[[Item], str], fields_of: Callable[[Item], dict[str, Any]]
     ) -> None:
         """Add a row for each item, and compute only the form that is printed."""

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 
 from coord import errors
 from coord.cli.commands.history.revert_plan import Plan, too_large
@@ -29,7 +29,6 @@ _GROUP: Final = 8
 """The changes are split into nested transactions with at most this many entries each. Only the longest list at each
 level of nesting counts against --max-txn-ops, so even the largest plan counts as just 43 operations."""
 _Guard = Callable[[KeyChange], list[Compare]]
-_Item = TypeVar("_Item")
 
 
 def write_plan(client: BlockingClient, plan: Plan) -> int:
@@ -131,5 +130,5 @@ def _report_late_write(client: BlockingClient, plan: Plan, revision: int) -> Non
         )
 
 
-def _groups(items: list[_Item]) -> list[list[_Item]]:
+def _groups[Item](items: list[Item]) -> list[list[Item]]:
     return [items[begin : begin + _GROUP] for begin in range(0, len(items), _GROUP)]

@@ -7,7 +7,7 @@ import os
 import re
 from collections.abc import Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Final
 
 from coord.cli.command import Command
 from coord.cli.commands.backups.snapshot.restore import FILE_FLAGS
@@ -32,7 +32,6 @@ if TYPE_CHECKING:
     from coord.hosts.setup.host import Host
     from coord.hosts.setup.steps import Setup
 
-Kind = TypeVar("Kind", bound="Host")
 SYSTEMD: Final = Systemd(Path("/"))
 _TTL_S_MAX: Final = 86_400
 _PORT_MAX: Final = 65_534
@@ -172,7 +171,7 @@ def _setup(line: Parsed, name: str, members: Sequence[Url]) -> Setup:
     return setup
 
 
-def existing_host(line: Parsed, kind: type[Kind]) -> Kind:
+def existing_host[Kind: "Host"](line: Parsed, kind: type[Kind]) -> Kind:
     """Load the host that `coord init` or `coord join` has set up, as an instance of `kind`.
 
     The calling command must accept `HOST_FLAGS`. Raises `CommandError` if no node is set up here.
@@ -192,7 +191,7 @@ def existing_host(line: Parsed, kind: type[Kind]) -> Kind:
     return host
 
 
-def host_of(line: Parsed, kind: type[Kind], text: str) -> Kind:
+def host_of[Kind: "Host"](line: Parsed, kind: type[Kind], text: str) -> Kind:
     """Build the object of class `kind` that manages this host's node, from the `text` of the node's config file.
 
     Unlike `existing_host`, this does not require that a node is set up already. It only refuses a directory that is a

@@ -7,7 +7,7 @@ import re
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 
 from coord.cli.command import Command
 from coord.cli.commands.keys.delete import DELETE_FLAGS, confirm_deletes, parse_delete
@@ -22,8 +22,6 @@ from coord.client.txn import Compare, Operation
 from coord.command_base.errors import EXIT_INPUT, SHOWN_MAX, CommandError, bad_arguments
 from coord.text.quoting import quote, unquote
 from coord.types import CompareResult, CompareTarget
-
-T = TypeVar("T")
 
 _BLANKS: Final = " \t\r\n\f\v"
 """Only ASCII whitespace separates words. Other Unicode spaces count as part of a word."""
@@ -176,7 +174,7 @@ def _bad_input(text: str, hint: str) -> CommandError:
     return CommandError(text, status=EXIT_INPUT, hint=hint)
 
 
-def _read_part(source: Lines, read: Callable[[str], T]) -> list[T]:
+def _read_part[T](source: Lines, read: Callable[[str], T]) -> list[T]:
     """Read one part of the transaction, which ends at an empty line, and parse each of its lines with `read`."""
     found: list[T] = []
     while True:

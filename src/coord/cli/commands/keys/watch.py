@@ -155,7 +155,7 @@ class _WatchPrinter:
             return
         try:
             self._request_progress()
-        except (ApiError, ConnectionFailed):
+        except ApiError, ConnectionFailed:
             # The client pauses a watch whose buffer is full, and a paused watch gets no answer. Each further try could
             # hold the events up for a whole timeout, so keep the request until they have all been printed.
             self.progress_requests.put(None)

@@ -6,7 +6,7 @@ import select
 import sys
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
-from typing import Final, TypeVar
+from typing import Final
 
 from attrs import evolve
 
@@ -27,7 +27,6 @@ from coord.protocol.cluster_ids import is_related
 from coord.protocol.entries import Member
 from coord.transport.resolver import address_of, look_up, numeric
 
-T = TypeVar("T")
 _NO_MEMBERS: Final = "failed to fetch endpoints from cluster member list: {}"
 
 
@@ -78,7 +77,7 @@ def _addresses(endpoint: str, timeout_s: float) -> list[str]:
         if where.address or address_of(where.host, where.port):
             return []
         lookup = look_up(where.host, where.port, may_block=True)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         # The endpoint is malformed, or its DNS lookup could not be started. Return no addresses: the command queries
         # the endpoint anyway, and reports the error then.
         return []
@@ -92,7 +91,7 @@ def _members(client: BlockingClient, timeout_s: float) -> Sequence[Member]:
     known = client.member_list(linearizable=False).members
     try:
         return client.member_list(timeout=timeout_s).members
-    except (ApiError, ClientError):
+    except ApiError, ClientError:
         show_message(
             "Warning: the member list could not be confirmed by a quorum, so one node's local list is used, which "
             "may be out of date"
@@ -100,7 +99,7 @@ def _members(client: BlockingClient, timeout_s: float) -> Sequence[Member]:
         return known
 
 
-def _query_each(
+def _query_each[T](
     endpoints: Sequence[str], settings: Settings, what: str, query: Callable[[BlockingClient, str], T]
 ) -> tuple[list[T], dict[str, CommandError]]:
     """Query every endpoint. Return the answers, and the failures by endpoint. Each failure is printed to stderr."""

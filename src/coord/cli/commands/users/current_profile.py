@@ -124,7 +124,7 @@ def _offered_cas(settings: Settings, endpoint: Endpoint) -> str:
         raise CommandError(
             f"cannot get the cluster's CA certificates from {endpoint}: {error}", hint="try again"
         ) from None
-    except (ValueError, TypeError, KeyError):
+    except ValueError, TypeError, KeyError:
         return ""
 
 

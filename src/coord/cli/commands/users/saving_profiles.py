@@ -81,7 +81,7 @@ def _why_refused(settings: Settings, endpoint: str) -> str:
         return ""
     except ssl.SSLError as error:
         return f"the TLS handshake fails: {error.reason}"
-    except (OSError, HTTPException, ValueError):
+    except OSError, HTTPException, ValueError:
         return ""
     return (
         (text.strip()[:_REASON_CHARACTERS_MAX] or "HTTP status 403 (Forbidden)")

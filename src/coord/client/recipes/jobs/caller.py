@@ -34,7 +34,7 @@ from coord.client.recipes.outages import WAIT_LOG
 from coord.client.recipes.work import Work
 from coord.client.requests import Request
 from coord.client.responses import RangeResponse, ranges_of
-from coord.client.steps import Answer, Pause, Steps, call
+from coord.client.steps import Pause, Steps, call
 from coord.client.txn import Key, Operation, create_revision, mod_revision
 from coord.client.work_keys import catalog, records
 from coord.client.work_keys.records import FAILED, RUNNING, SUCCEEDED, Due, RunRecord, checked_name
@@ -294,7 +294,7 @@ class Caller(Work):
         self._runs[0] = evolve(self._runs[0], status=status, error=text, took_ms=took_ms)
         return self._puts()
 
-    def _ask(self, tries_once: bool, request: Request[Answer]) -> Steps[Answer]:
+    def _ask[Answer](self, tries_once: bool, request: Request[Answer]) -> Steps[Answer]:
         return (yield from self.send(request, tries_once)).answer
 
     def _skew(self, tries_once: bool) -> Steps[Skew]:

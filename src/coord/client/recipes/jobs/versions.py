@@ -229,7 +229,7 @@ def decode(found: Sequence[KeyValue], due: Due | None, host: Zone) -> Versions:
             )
             for row in rows
         ]
-    except (ValueError, TypeError, KeyError, AttributeError, OverflowError, RecursionError):
+    except ValueError, TypeError, KeyError, AttributeError, OverflowError, RecursionError:
         raise unreadable(found[0], "schedules") from None
     named = (one.schedule.zone.name for one, row in zip(every, rows, strict=True) if row.get("is_zone_named"))
     known = Versions(every, due, frozenset(named))

@@ -12,7 +12,7 @@ from coord.client.core.retry import is_outage
 from coord.client.recipes.lease.stalls import Stalls
 from coord.client.recipes.outages import PAUSE_S, report_wait
 from coord.client.requests import KEEP_ALIVE_ATTEMPTS_PER_TTL, Request
-from coord.client.steps import Answer, CallCluster, Pause, Reply, Steps
+from coord.client.steps import CallCluster, Pause, Reply, Steps
 from coord.errors import SESSION_OF_OTHER_USER, CoordError, PermissionDenied, SessionLost
 from coord.protocol.lost_sessions import LossCause
 from coord.system import forks
@@ -165,7 +165,7 @@ def _is_session_of_other_user(error: CoordError, lease: LeaseId) -> bool:
     return isinstance(error, PermissionDenied) and f": lease {lease:x}{SESSION_OF_OTHER_USER}" in error.text
 
 
-def call_with_lease(
+def call_with_lease[Answer](
     lease_deadline: LeaseDeadline, request: Request[Answer], *, waits_out_outage: bool = True
 ) -> Steps[Reply[Answer]]:
     """Send a request on behalf of a session, and raise `SessionLost` if the session is lost before or after it.
@@ -202,7 +202,7 @@ class Waiter(Protocol):
     """The error of the last request while that request is being retried; None after a success."""
 
 
-def call_until_lost(waiter: Waiter, request: Request[Answer]) -> Steps[Reply[Answer]]:
+def call_until_lost[Answer](waiter: Waiter, request: Request[Answer]) -> Steps[Reply[Answer]]:
     """Send a request, and retry it through any outage until it succeeds or the session is lost (S45).
 
     The request must be safe to apply twice.

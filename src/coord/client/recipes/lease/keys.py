@@ -320,7 +320,7 @@ class SessionKeys:
             if not is_removed:
                 await run(self._driver, remove_keys(reservers), timeout_s or self._driver.cleanup_timeout_s, when_sent)
                 is_removed = True
-        except (CoordError, StepsTimeout):
+        except CoordError, StepsTimeout:
             pass
         finally:
             for reserver in reservers:

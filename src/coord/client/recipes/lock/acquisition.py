@@ -30,7 +30,7 @@ from coord.client.recipes.lock.sharers import IDLE_CHECK_S, Blocks
 from coord.client.recipes.lock.timeouts import WITHDRAW_S, OwnerQuestion, WaitLimit, as_unreachable
 from coord.client.recipes.outages import PAUSE_S, report_wait, why_unanswered
 from coord.client.recipes.runner import all_refuse, is_refused_before, no_endpoint_reached, run
-from coord.client.steps import Outcome, Steps
+from coord.client.steps import Steps
 from coord.errors import (
     ClientClosed,
     ConnectionFailed,
@@ -271,7 +271,7 @@ class Acquisition(ABC):
             enter_scope()
         return self._contend_for_several(held)
 
-    def _run(self, steps: Steps[Outcome], when_sent: Callable[[], object] | None = None) -> Awaitable[Outcome]:
+    def _run[Outcome](self, steps: Steps[Outcome], when_sent: Callable[[], object] | None = None) -> Awaitable[Outcome]:
         when_answered = self._note_answer if self._extends_wait else None
         return run(self._driver, steps, when_sent=when_sent, when_answered=when_answered)
 

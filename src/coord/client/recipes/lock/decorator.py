@@ -8,19 +8,18 @@ from __future__ import annotations
 import dataclasses
 import inspect
 import re
-import sys
+from annotationlib import Format
 from collections.abc import Callable, Collection, Coroutine, Iterator, Mapping, Sequence, Set
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from functools import partial, wraps
 from string import Formatter
 from types import BuiltinFunctionType, FunctionType, MethodType
-from typing import Any, Final, Protocol, TypeVar, cast
+from typing import Any, Final, Protocol, cast
 
 from coord.client.fence import Fence
 from coord.client.txn import Key
 
-Function = TypeVar("Function", bound=Callable[..., Any])
 _current: Final[ContextVar[Any]] = ContextVar("lock")
 _ADDRESS: Final = re.compile(r" at 0x[0-9a-fA-F]+>")
 """Matches the memory address in Python's default `repr`, as in `<Account object at 0x7f...>`."""
@@ -78,7 +77,7 @@ def _locks_from(remake: Callable[[], Any]) -> Locks:
     return Locks(remake()._with_names, remake)
 
 
-def decorate(function: Function, names: Sequence[Key], locks: Locks) -> Function:
+def decorate[Function: Callable[..., Any]](function: Function, names: Sequence[Key], locks: Locks) -> Function:
     """Return a wrapper that formats `names` with each call's arguments, and holds that lock while `function` runs."""
     _require_function(function)
     formats = [name if isinstance(name, str) else name.decode() for name in names]
@@ -152,12 +151,7 @@ def refuse_generator(function: object, held: str) -> None:
 
 def _signature_of(function: Callable[..., Any]) -> inspect.Signature:
     """Return the function's signature without annotations, which may refer to classes that are not defined yet."""
-    if sys.version_info >= (3, 14):
-        from annotationlib import Format
-
-        signature = inspect.signature(function, annotation_format=Format.FORWARDREF)
-    else:
-        signature = inspect.signature(function)
+    signature = inspect.signature(function, annotation_format=Format.FORWARDREF)
     return inspect.Signature([one.replace(annotation=one.empty) for one in signature.parameters.values()])
 
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections import OrderedDict
 from collections.abc import Callable
 from itertools import count
-from typing import Final, Generic, Protocol, TypeVar
+from typing import Final, Protocol
 
 from attrs import define, field
 
@@ -30,32 +30,29 @@ class _Asking(Protocol):
     terms: Terms
 
 
-_Acquisition = TypeVar("_Acquisition", bound=_Asking)
-
-
 @define(eq=False)
-class _Sharers(Generic[_Acquisition]):
-    numbers: dict[_Acquisition, int] = field(factory=dict)
-    waiting: OrderedDict[_Acquisition, Callable[[], object]] = field(factory=OrderedDict)
-    refused: OrderedDict[_Acquisition, Callable[[], object]] = field(factory=OrderedDict)
+class _Sharers[Acquisition: _Asking]:
+    numbers: dict[Acquisition, int] = field(factory=dict)
+    waiting: OrderedDict[Acquisition, Callable[[], object]] = field(factory=OrderedDict)
+    refused: OrderedDict[Acquisition, Callable[[], object]] = field(factory=OrderedDict)
     """The acquisitions of this read lock or semaphore that were assigned a pooled session, but cannot use it because
     the cluster rejected its lease grant. Each maps to the callback that wakes its task."""
 
 
 @define(eq=False)
-class Blocks(Generic[_Acquisition]):
+class Blocks[Acquisition: _Asking]:
     """Tracks the acquisitions of each read lock and semaphore, and which pooled session each of them uses."""
 
-    _sharers: dict[bytes, _Sharers[_Acquisition]] = field(factory=dict)
+    _sharers: dict[bytes, _Sharers[Acquisition]] = field(factory=dict)
 
     def __bool__(self) -> bool:
         return bool(self._sharers)
 
-    def with_sessions(self, block: _Acquisition) -> list[_Acquisition]:
+    def with_sessions(self, block: Acquisition) -> list[Acquisition]:
         """Return the acquisitions of the same read lock or semaphore as `block` that were assigned a pooled session."""
         return list(self._sharers[block.terms.templates[0].prefix].numbers)
 
-    def session_number(self, block: _Acquisition, wake: Callable[[], object]) -> int | None:
+    def session_number(self, block: Acquisition, wake: Callable[[], object]) -> int | None:
         """Assign a session number to an acquisition of a read lock or a semaphore, and return it.
 
         If no number is free, return None, and call `wake` when the caller should ask again. A semaphore gets no more
@@ -74,7 +71,7 @@ class Blocks(Generic[_Acquisition]):
                 sharers.waiting[block] = wake
         return sharers.numbers.get(block)
 
-    def pause_after_refusal_s(self, block: _Acquisition, opened: set[int], wake: Callable[[], object]) -> float:
+    def pause_after_refusal_s(self, block: Acquisition, opened: set[int], wake: Callable[[], object]) -> float:
         """Handle a rejected lease grant for the lock acquisition `block`, and return the longest pause before a retry.
 
         `opened` has the numbers of the pooled sessions that already have a lease. If one of them is not in use for this
@@ -90,7 +87,7 @@ class Blocks(Generic[_Acquisition]):
         # do not flood the cluster with grant requests.
         return min(PAUSE_S * len(sharers.refused), IDLE_CHECK_S)
 
-    def remove(self, block: _Acquisition) -> None:
+    def remove(self, block: Acquisition) -> None:
         """Forget a finished acquisition of a read lock or semaphore, and pass its pooled session to a waiting one."""
         prefix = block.terms.templates[0].prefix
         if (sharers := self._sharers.get(prefix)) is None:

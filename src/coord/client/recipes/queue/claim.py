@@ -28,7 +28,7 @@ from coord.client.recipes.queue.shared_search import SharedSearch, search_of
 from coord.client.recipes.work import TimeLimitExceeded, Work
 from coord.client.requests import RangeOptions, Request
 from coord.client.responses import TxnResponse
-from coord.client.steps import Answer, AwaitChange, Pause, Reply, Steps, ask_once
+from coord.client.steps import AwaitChange, Pause, Reply, Steps, ask_once
 from coord.client.txn import Compare, Operation, create_revision, integer, lease_of, mod_revision
 from coord.client.work_keys.queue_keys import (
     ERROR_BYTES_MAX,
@@ -654,7 +654,7 @@ class Consumer(Work):
         move = op.txn(when=[is_same], then=deletes + keep, orelse=[op.delete(aside + item_id)])
         yield from self._ask(requests.txn([lease_of(aside + item_id) == lease], [move], []))
 
-    def _ask(self, request: Request[Answer]) -> Steps[Answer]:
+    def _ask[Answer](self, request: Request[Answer]) -> Steps[Answer]:
         return (yield from self.send(request, self._tries_once)).answer
 
 

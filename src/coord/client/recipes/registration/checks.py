@@ -9,7 +9,7 @@ import ssl
 from collections.abc import Awaitable, Callable
 from functools import partial
 from string import punctuation
-from typing import Final, TypeAlias, TypeVar
+from typing import Final
 from urllib.parse import SplitResult, quote, urljoin, urlsplit
 
 from attrs import define, evolve, field, frozen
@@ -18,8 +18,6 @@ from coord.client.work_functions import is_undone
 from coord.loops.current import current_loop
 from coord.loops.loop import Event
 from coord.transport.tcp import connect, write_all
-
-Result = TypeVar("Result")
 
 HEAD_BYTES_MAX: Final = 256 * 1024
 """At most about this many bytes of the response to an HTTP health check are read, including any interim answers."""
@@ -87,7 +85,7 @@ class HttpCheck:
         return evolve(self, target=_target_of(url)) if is_same else None
 
 
-Check: TypeAlias = TcpCheck | HttpCheck | Callable[[], object]
+type Check = TcpCheck | HttpCheck | Callable[[], object]
 """A health check: a TCP connect, an HTTP GET, or a function, which must return None or something true."""
 
 
@@ -211,7 +209,7 @@ class Health:
         return True
 
 
-CheckFunction: TypeAlias = Callable[[], object] | Callable[[], Awaitable[object]]
+type CheckFunction = Callable[[], object] | Callable[[], Awaitable[object]]
 """A check that must return None or something true. A plain function runs on the event loop, and must not block."""
 
 
@@ -226,7 +224,7 @@ async def run_check(check: Check, timeout: float) -> str:
                 return await _run_http(check)
             return await _call(check)
         return _no_answer(check, timeout)
-    except (BrokenPipeError, ConnectionResetError):
+    except BrokenPipeError, ConnectionResetError:
         return f"{_name_of(check)}: the connection was closed"
     except ssl.SSLCertVerificationError as error:
         return (
@@ -306,7 +304,7 @@ async def _send_request(sock: socket.socket, check: HttpCheck) -> Callable[[], A
     outgoing = ssl.MemoryBIO()
     tls = check.tls.wrap_bio(incoming, outgoing, server_hostname=check.host.removesuffix("."))
 
-    async def complete(step: Callable[[], Result]) -> Result:
+    async def complete[Result](step: Callable[[], Result]) -> Result:
         while True:
             try:
                 return step()

@@ -242,7 +242,7 @@ def caller(
             if slot.has_failed or is_outage(error):
                 raise
             LOG.error("a scheduled run of a job is skipped: %s", error)
-        except (LockLost, SessionLost):
+        except LockLost, SessionLost:
             if not await _record_late(slot, schedule.next_start(time.time()) - time.time()):
                 raise
         finally:

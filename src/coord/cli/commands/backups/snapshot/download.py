@@ -44,7 +44,7 @@ OnBegin = Callable[["BlockingClient"], None]
 
 def fetch(
     settings: Settings, *, serializable: bool, on_begin: OnBegin | None = None, busy_wait_s: float = 0
-) -> Generator[bytes, None, None]:
+) -> Generator[bytes]:
     """Yield the chunks of a new backup, all from the first endpoint that is able to start one.
 
     `on_begin` is called with the client of that endpoint once the backup has started. A node sends at most two backups

@@ -112,7 +112,7 @@ def _members(client: BlockingClient) -> list[Member]:
     try:
         if client.status().leader_id:
             return client.member_list().members
-    except (Unavailable, DeadlineExceeded):
+    except Unavailable, DeadlineExceeded:
         # The linearizable member list is unavailable, for example because the node has just lost its leader. Fall back
         # to the node's local list.
         pass

@@ -188,7 +188,7 @@ def _has_input() -> bool:
     """
     try:
         mode = os.fstat(sys.stdin.fileno()).st_mode
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return False
     if not stat.S_ISFIFO(mode) and not stat.S_ISREG(mode):
         return False

@@ -245,7 +245,7 @@ class Relay:
                 nursery.start_soon(self._forward_requests, connection, nursery.cancel_scope)
                 await self._copy(connection, connection.back, connection.front)
                 nursery.cancel_scope.cancel()
-        except* (OSError, trio.BrokenResourceError, ProtocolViolation, _InjectedReset):
+        except* OSError, trio.BrokenResourceError, ProtocolViolation, _InjectedReset:
             connection.reset()
         finally:
             self._connections.discard(connection)

@@ -7,7 +7,7 @@ import struct
 from bisect import bisect_left, insort
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping, Sequence, Set
-from typing import Final, TypeVar
+from typing import Final
 from zlib import crc32
 
 from attrs import define, evolve, field, frozen
@@ -16,7 +16,6 @@ from dns.rdatatype import RdataType
 
 from coord.cli.commands.services.addresses import ip_of, split_address
 
-_Key = TypeVar("_Key")
 _ASKED_NAME: Final = b"\xc0\x0c"
 """A DNS compression pointer to the name in the question, which starts at offset 12, right after the header."""
 _HOST_NAME: Final = re.compile(r"(?=.{1,253}$)[\w-]{1,63}(\.[\w-]{1,63})*", re.ASCII)
@@ -185,7 +184,7 @@ class ServiceRecords:
         self._additional[server] = _target_records(*self._instances[max(self._servers[server])], self._ttl_s)
 
 
-def _remove_from(groups: dict[_Key, set[str]], key: _Key, address: str) -> None:
+def _remove_from[Key](groups: dict[Key, set[str]], key: Key, address: str) -> None:
     groups[key].remove(address)
     if not groups[key]:
         del groups[key]

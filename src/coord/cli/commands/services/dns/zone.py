@@ -48,7 +48,7 @@ class Zone:
         try:
             query = message.from_wire(wire)
             response = message.make_response(query, our_payload=self._udp_bytes_max, pad=0)
-        except (exception.DNSException, ValueError):
+        except exception.DNSException, ValueError:
             return wire[:2] + (int(flags.QR) | int(Rcode.FORMERR)).to_bytes(2) + bytes(8)
         size = _TCP_BYTES if is_tcp else min(max(query.payload, _UDP_BYTES_MIN), self._udp_bytes_max)
         found = _refusal(query) or await self._find(query.question[0].name, own_ip)
