@@ -18,7 +18,6 @@ from typing import Any, Final
 import coord
 from harness import sides
 from harness.rows import ROWS
-from interpreter import describe
 
 RESULTS: Final = sides.BENCH / "results.json"
 _ALONE: Final = [row.name for row in ROWS if row.clients == 1 and row.unit == "/s"]
@@ -53,7 +52,7 @@ def run(command: str) -> dict[str, Any]:
         "command": f"bench/{command}",
         "release": coord.__version__,
         "commit": sides.described(),
-        "python": describe(sys.executable),
+        "python": sides.described_python(),
         "machine": sides.machine(sides.BUILT),
     }
     line = [sys.executable, str(sides.BENCH / program), *arguments]

@@ -311,9 +311,9 @@ def measure(row: Row, every: Sequence[ClusterSide], options: argparse.Namespace)
 
 def sides_in(directory: Path, options: argparse.Namespace) -> list[ClusterSide]:
     """Return etcd, coord, and perhaps an earlier commit of coord."""
-    every = [sides.etcd_side(directory), sides.coord_side(directory, options.python)]
+    every = [sides.etcd_side(directory), sides.coord_side(directory)]
     if options.earlier:
-        every.append(sides.earlier_side(directory, options.python, options.earlier, options.earlier_source))
+        every.append(sides.earlier_side(directory, options.earlier, options.earlier_source))
     for side in every if options.round_trip_ms else ():
         side.delay_links(options.round_trip_ms)
     return every
@@ -466,7 +466,6 @@ def parse_arguments() -> argparse.Namespace:
     parser.add_argument("--pairs", type=int, default=9)
     parser.add_argument("--earlier", metavar="COMMIT", help="also load this commit of coord, by its own client")
     parser.add_argument("--round-trip-ms", type=float, default=0.0, help="a delay between the members of each side")
-    parser.add_argument("--python", default=sys.executable, help="runs coord's nodes and its client")
     parser.add_argument("--seconds", type=float, default=1.5, help="of each load; those with a kill take 6 at least")
     parser.add_argument("--keys", type=int, default=100_000, help="size of the key space, which is filled first")
     parser.add_argument("--value-bytes", type=int, default=256)

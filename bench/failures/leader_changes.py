@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import argparse
 import subprocess
-import sys
 import tempfile
 import time
 from collections import Counter
@@ -69,7 +68,7 @@ def main() -> None:
             counts = Counter[str]()
             for name, source in [*source_by_name.items()] * options.rounds:
                 with tempfile.TemporaryDirectory(prefix="coord-bench-") as directory:
-                    side = sides.earlier_side(Path(directory), sys.executable, name, source)
+                    side = sides.earlier_side(Path(directory), name, source)
                     counts[name] += count_snapshots(side, value_bytes)
             found = ", ".join(f"{name} {count}" for name, count in counts.items())
             print(f"snapshots with values of {value_bytes} bytes: {found}", flush=True)

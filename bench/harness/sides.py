@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import os
+import platform
 import shutil
 import subprocess
 import sys
+import sysconfig
 from pathlib import Path
 
 from attrs import Factory, define, field
@@ -13,7 +15,6 @@ from attrs import Factory, define, field
 import coord
 from harness import secured
 from harness.cluster import HOST, STOP_TIMEOUT_S, leader_of, metrics
-from interpreter import describe
 from launcher import Server, free_port
 from load import cpu_s
 
@@ -124,17 +125,17 @@ class ClusterSide:
         return 1000 * took_s / count if count else None
 
 
-def coord_side(directory: Path, python: str = sys.executable) -> ClusterSide:
-    command = [python, "-m", "coord", "serve"]
-    load = [python, str(BENCH / "run.py"), "coordload"]
+def coord_side(directory: Path) -> ClusterSide:
+    command = [sys.executable, "-m", "coord", "serve"]
+    load = [sys.executable, str(BENCH / "run.py"), "coordload"]
     etcdload = [str(BUILT / "etcdload")]
-    version = f"{coord.__version__} ({described()}), {describe(python)}"
+    version = f"{coord.__version__} ({described()}), {described_python()}"
     return ClusterSide("coord", version, load, etcdload, members_in(directory / "coord", command, "/readyz"))
 
 
-def earlier_side(directory: Path, python: str, revision: str, source: Path) -> ClusterSide:
+def earlier_side(directory: Path, revision: str, source: Path) -> ClusterSide:
     """Return coord with the nodes and the client of another commit, whose source is in `source`."""
-    run = ["env", f"PYTHONPATH={source}", python]
+    run = ["env", f"PYTHONPATH={source}", sys.executable]
     members = members_in(directory / "earlier", [*run, "-m", "coord", "serve"], "/readyz")
     load = [*run, str(BENCH / "run.py"), "coordload"]
     return ClusterSide("earlier", revision, load, [str(BUILT / "etcdload")], members, "coord")
@@ -193,6 +194,12 @@ def _build(program: str, package: str) -> None:
 
 def output(*command: str) -> str:
     return subprocess.run(command, capture_output=True, text=True, check=True, cwd=BENCH).stdout.strip()
+
+
+def described_python() -> str:
+    """Return Python's version, and whether it was built with PGO, without which coord takes up to a third more CPU."""
+    is_optimised = "--enable-optimizations" in (sysconfig.get_config_var("CONFIG_ARGS") or "")
+    return f"Python {platform.python_version()} {'with' if is_optimised else 'without'} PGO"
 
 
 def described() -> str:

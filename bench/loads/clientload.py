@@ -122,7 +122,7 @@ def of_coord_threads(options: argparse.Namespace) -> Iterator[Operations]:
 @contextmanager
 def of_etcd3(options: argparse.Namespace) -> Iterator[Operations]:
     # etcd3 0.12 is older than today's protobuf, whose error message recommends this. The protobuf of its time is no
-    # faster: from Python 3.11 on, it is pure Python too.
+    # faster: on today's Python, it is pure Python too.
     os.environ["PROTOCOL_BUFFERS_PYTHON_IMPLEMENTATION"] = "python"
     import etcd3
 

@@ -100,18 +100,6 @@ def test_a_lower_cost_is_better(side_by_side: ModuleType, name: str, ours: float
     assert result(side_by_side, name, [ours], [100.0]).verdict == verdict
 
 
-def test_only_an_optimised_python_is_chosen(module: Callable[[str], ModuleType], tmp_path: Path) -> None:
-    for name, how in (("plain", "without"), ("optimised", "with")):
-        (tmp_path / name).mkdir()
-        (tmp_path / name / "python3.13").write_text(f"#!/bin/sh\necho Python 3.13.1 {how} PGO\n")
-        (tmp_path / name / "python3.13").chmod(0o755)
-    interpreter = module("interpreter")
-    places = [tmp_path / name for name in ("none", "plain", "optimised")]
-    assert interpreter.find_optimised(places) == places[2] / "python3.13"
-    assert interpreter.find_optimised(places[:2]) is None
-    assert interpreter.describe(sys.executable).startswith(f"Python {sys.version.split()[0]} with")
-
-
 @pytest.mark.nightly
 @pytest.mark.slow
 def test_costs_are_counted_for_three_nodes_in_one_thread() -> None:
