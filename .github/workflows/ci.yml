@@ -15,19 +15,16 @@ concurrency:
 
 jobs:
   check:
-    name: ${{ matrix.stages }} (${{ matrix.os }}, Python ${{ matrix.python }})
+    name: ${{ matrix.stages }} (${{ matrix.os }})
     runs-on: ${{ matrix.os }}
     timeout-minutes: 90
     strategy:
       fail-fast: false
       matrix:
         os: [ubuntu-24.04]
-        python: ["3.11", "3.12", "3.13", "3.14", "3.15"]
-        stages: [test, test-slow test-processes test-simulated]
+        stages: [test, test-slow test-processes test-simulated, ui site, release]
         include:
-          - { os: macos-latest, python: "3.15", stages: test }
-          - { os: ubuntu-24.04, python: "3.15", stages: ui site }
-          - { os: ubuntu-24.04, python: "3.15", stages: release }
+          - { os: macos-latest, stages: test }
     env:
       STAGES: ${{ matrix.stages }}
       # Between releases, the changelog has no date.
@@ -40,8 +37,8 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v6
         with:
-          python-version: ${{ matrix.python }}
-      - if: contains(matrix.stages, 'test-processes')
+          python-version-file: .python-version
+      - if: contains(matrix.stages, 'test-processes') || matrix.stages == 'release'
         uses: mamba-org/setup-micromamba@v2
         with:
           micromamba-binary-path: /usr/local/bin/micromamba

@@ -20,6 +20,9 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
+      - uses: actions/setup-python@v6
+        with:
+          python-version-file: .python-version
       - id: list
         run: python3 -c 'import json, scripts.checks as c; print("names=" + json.dumps(list(c.STAGES)))' >>"$GITHUB_OUTPUT"
 
@@ -29,7 +32,7 @@ jobs:
     runs-on: ubuntu-24.04
     # The stages need Debian's packages, and some need root, mounts and network namespaces.
     container:
-      image: debian:12
+      image: debian:13
       options: --privileged --init
     timeout-minutes: 180
     strategy:
@@ -40,7 +43,7 @@ jobs:
       STAGE: ${{ matrix.stage }}
       TRIAL: ${{ github.ref_type != 'tag' && '1' || '' }}
     steps:
-      - run: apt-get update && apt-get install --yes build-essential bzip2 ca-certificates curl git python3-dev python3-venv
+      - run: apt-get update && apt-get install --yes build-essential bzip2 ca-certificates curl git
       - uses: actions/checkout@v5
         with:
           fetch-depth: 0
@@ -50,7 +53,7 @@ jobs:
           micromamba-binary-path: /usr/local/bin/micromamba
           init-shell: none
       - run: git config --global --add safe.directory "$PWD"
-      # Debian's own Python is older than the one that coord is developed on. Only the Debian package uses it.
+      # Debian's own Python is too old for coord.
       - run: |
           micromamba create --yes --prefix /opt/python --channel conda-forge "python=$(cat .python-version)"
           echo PYTHON=/opt/python/bin/python >>"$GITHUB_ENV"
