@@ -12,7 +12,7 @@ from collections import Counter
 from collections.abc import Callable, Collection, Mapping
 from typing import Protocol
 
-Show = Callable[[str], None]
+type Show = Callable[[str], None]
 
 
 class Report(Protocol):

@@ -23,8 +23,6 @@ from websockets.exceptions import PayloadTooBig
 from websockets.frames import Close
 from websockets.protocol import Protocol, Side, State
 
-from coord.transport.websocket import library
-
 ROOT = Path(__file__).parent.parent
 PRIVATE = {"trio._core", "trio._core._run"}
 """All private names that the source imports from libraries."""
@@ -48,7 +46,6 @@ PROJECTS = {"dns": "dnspython", "attr": "attrs", "trio_websocket": "trio-websock
 """Projects whose name differs from their module's."""
 OF_TESTS = {"pytest", "hypothesis"}
 OF_TYPES = {"_typeshed"}
-OF_LATER_PYTHONS = {"annotationlib"}
 
 
 TREES = [ast.parse(path.read_text(encoding="utf-8")) for path in ROOT.joinpath("src").rglob("*.py")]
@@ -61,7 +58,7 @@ def modules_of_others(tree: ast.Module) -> set[str]:
             found |= {alias.name.partition(".")[0] for alias in node.names}
         elif isinstance(node, ast.ImportFrom) and node.module:
             found.add(node.module.partition(".")[0])
-    return found - sys.stdlib_module_names - OF_LATER_PYTHONS - OF_TYPES - {"coord"}
+    return found - sys.stdlib_module_names - OF_TYPES - {"coord"}
 
 
 @pytest.mark.slow
@@ -131,9 +128,8 @@ class Mine(Theirs):
     assert private_attributes([ast.parse(code)]) == {"_written", "_read", "_deep", "_inherited", "_by_name"}
 
 
-def test_ssl_gives_the_chains_of_a_connection() -> None:
+def test_ssl_gives_the_chain_of_a_connection() -> None:
     tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER).wrap_bio(ssl.MemoryBIO(), ssl.MemoryBIO(), server_side=True)
-    assert tls._sslobj.get_unverified_chain() is None
     assert tls._sslobj.get_verified_chain() is None
 
 
@@ -171,11 +167,6 @@ def test_websockets_exposes_what_waits_to_be_sent_and_how_a_link_ended() -> None
     assert client.close_rcvd == server.close_sent
     assert not server.writes
     assert client.state is State.CLOSING
-
-
-def test_websockets_masks() -> None:
-    library.load()
-    assert library.apply_mask(b"\x01\x02\x03\x04\x05", b"\x01\x02\x03\x04") == b"\0\0\0\0\x04"
 
 
 def test_trio_schedules_by_a_random_generator_and_a_queue_that_can_be_replaced() -> None:

@@ -448,11 +448,6 @@ def test_an_async_client_loads_no_event_loop_for_threads() -> None:
     assert not loaded_by("import coord; coord.connect()") & of_threads
 
 
-def test_a_script_that_only_puts_and_gets_loads_no_recipes() -> None:
-    loaded = loaded_by("import coord; coord.connect_sync().close()")
-    assert not [name for name in loaded if name.startswith("coord.client.recipes.")]
-
-
 @pytest.mark.slow
 def test_a_node_starts_without_recipes_and_without_the_tools_that_repair_its_data() -> None:
     """It would keep them in memory for good."""
@@ -746,7 +741,7 @@ def test_source_docs_and_names_of_tests_use_no_retired_word() -> None:
 
 @pytest.mark.slow
 def test_no_module_is_dead() -> None:
-    used = {"", "cli.main", "cli.__main__", "__main__"}
+    used = {"", "cli.start", "cli.__main__", "__main__"}
     for module in MODULES:
         for _, name in imports(module):
             if name.startswith("coord."):

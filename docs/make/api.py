@@ -10,7 +10,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from enum import Enum
 from textwrap import dedent
 from types import FunctionType
-from typing import Any, Final, NewType, ParamSpec, TypeVar
+from typing import Any, Final, NewType, TypeAliasType
 
 WIDTH: Final = 100
 _RULE: Final = re.compile(r" \((?:S|law )\d+(?:, S\d+)*\)")
@@ -126,8 +126,6 @@ def _annotations(thing: Any) -> Iterator[tuple[str, Mapping[str, Any]]]:
 
 
 def _is_ours(name: str, value: Any) -> bool:
-    if isinstance(value, ParamSpec | TypeVar):
-        return False
     # An alias has the module, and the name, of what it stands for.
     is_other_name = not inspect.isclass(value) and getattr(value, "__name__", "") != name
     return is_other_name or str(value.__module__).startswith("coord.")
@@ -155,4 +153,6 @@ def is_alias(value: Any) -> bool:
 
 def alias_text(value: Any) -> str:
     """Return what an alias stands for."""
+    if isinstance(value, TypeAliasType):
+        value = value.__value__
     return value.__supertype__.__name__ if isinstance(value, NewType) else re.sub(r"\b(?:\w+\.)+", "", repr(value))

@@ -60,7 +60,7 @@ class Run:
             print(f"\n{len(forks.seconds)} tests pass without a mutant.", flush=True)
             if left_out := len(items) - len(forks.seconds):
                 print(f"{left_out} more are left out for lack of time: raise MINUTES, or name TESTS.", flush=True)
-            # Nobody reads the tracebacks of killed mutants, and Python 3.11 can crash while pytest formats a long one.
+            # Nobody reads the tracebacks of killed mutants.
             session.config.option.tbstyle = "no"
             self._try_all(forks)
         except UnmutatedError as error:

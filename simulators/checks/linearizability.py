@@ -21,7 +21,7 @@ STEPS_MAX = 400_000
 
 Value = bytes | None
 """The value of a register, or None if the key is absent."""
-Step = Callable[[Value], tuple[bool, Value]]
+type Step = Callable[[Value], tuple[bool, Value]]
 Interval = tuple[bytes, bytes]
 """A key and a range end."""
 

@@ -18,7 +18,7 @@ from coord.testing.cluster import Cluster
 from coord.testing.sim.node import SimClient
 from coord.types import PermissionType
 
-Scene = Callable[[Cluster, random.Random], Awaitable[None]]
+type Scene = Callable[[Cluster, random.Random], Awaitable[None]]
 SMALL_QUOTA: Final[dict[str, Any]] = {"quota_bytes": 512 * KIB, "compacts_before_quota": True}
 _HASH: Final = "$2a$04$" + "." * 53
 

@@ -17,7 +17,7 @@ LOCKS: Final = ("a", "b")
 """The locks of all programs."""
 _DURATIONS_S: Final = (0.01, 0.1, 0.4, 1.2, 6.0)
 
-Fault = Callable[[World, Random], Awaitable[None]]
+type Fault = Callable[[World, Random], Awaitable[None]]
 
 
 async def _break_links(world: World, randomness: Random) -> None:

@@ -23,7 +23,7 @@ _OF_KEYS = (Op.PUT, Op.DELETE_RANGE, Op.TXN, Op.RANGE, Op.LEASE_REVOKE, Op.REVER
 _READ = PermissionType.READ
 _WRITE = PermissionType.WRITE
 
-Attached = Callable[[int], list[bytes]]
+type Attached = Callable[[int], list[bytes]]
 """Returns the keys of a lease."""
 
 

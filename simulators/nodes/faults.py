@@ -24,7 +24,7 @@ from coord.testing.cluster import Cluster, State
 from coord.testing.deterministic import fork
 from simulators.nodes.clones import clone_machine, run_clone
 
-Fault = Callable[["Nemesis"], Awaitable[None]]
+type Fault = Callable[["Nemesis"], Awaitable[None]]
 
 _ROLLBACK_SIZE_MIN = 3
 """With two members, each quorum needs the rolled-back one."""

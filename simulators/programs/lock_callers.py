@@ -42,7 +42,7 @@ _NAMES: Final = {
 _STOPS_IN_S: Final = 0.25
 """How long a block needs to stop after its loss. The margin of a lease is longer."""
 
-Body = Callable[[Any], Awaitable[None]]
+type Body = Callable[[Any], Awaitable[None]]
 
 
 @define(eq=False)

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from enum import Enum, IntEnum
 from typing import Any, Final, NamedTuple, NewType, NoReturn
+lazy import json
 
 from attrs import frozen
 
@@ -125,8 +126,6 @@ class KeyValue(NamedTuple):
 
         Raises `ValueError`, which names the key, if it is not JSON.
         """
-        import json  # imported lazily, because it would slow the start of every CLI command
-
         try:
             return json.loads(self.value, parse_constant=_refuse_constant)
         except (ValueError, RecursionError) as error:
@@ -143,8 +142,6 @@ def to_json(value: Any) -> bytes:
 
     `KeyValue.json` decodes it again. Raises `TypeError` or `ValueError` if `value` cannot be represented in JSON.
     """
-    import json
-
     return json.dumps(value, ensure_ascii=False, allow_nan=False, separators=(",", ":")).encode()
 
 

@@ -6,17 +6,9 @@ import subprocess
 import sys
 
 import pytest
-from coord.client.lazy import LazyModule
 
 from coord.client import responses
-from coord.client.admin import history
 from coord.client.admin import responses as admin_responses
-
-
-def test_a_lazy_module_has_the_names_of_the_real_one() -> None:
-    lazy = LazyModule("coord.client.admin.history")
-    assert lazy.HistoryResponse is history.HistoryResponse
-    assert not hasattr(lazy, "Nothing")
 
 
 def test_responses_offers_those_for_administration() -> None:

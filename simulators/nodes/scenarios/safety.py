@@ -26,7 +26,7 @@ from simulators.nodes.convergence import hash_of
 from simulators.nodes.scenarios.entries import ENTRY_SCENARIOS
 from simulators.nodes.scenarios.rollbacks import ROLLBACK_SCENARIOS
 
-Scenario = Callable[[Cluster], Awaitable[None]]
+type Scenario = Callable[[Cluster], Awaitable[None]]
 
 _DURATION_S_MAX: Final = 300.0
 _LEASE: Final = 7

@@ -15,6 +15,7 @@ import sys
 import threading
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Final
+lazy from traceback import format_exception
 
 from coord.command_base.errors import EXIT_INPUT, CommandError
 from coord.text.printable import printable
@@ -46,8 +47,6 @@ def prepare_stdio() -> None:
 
 def _show_traceback(_: object, error: BaseException, __: object) -> None:
     """Print a traceback with secrets redacted, because errors from the OS and from libraries quote their arguments."""
-    from traceback import format_exception
-
     sys.stderr.writelines(map(redact, format_exception(error)))
 
 

@@ -4,6 +4,5 @@ Read `client.py` first for the async client, and `methods.py` for its plain call
 `driver.py` to the state machine in `core/`, and `connection/` keeps the client connected. `sync/` runs the same code on
 a background thread for the blocking client, and `recipes/` builds locks, queues and more on top.
 
-`arguments.py` and `misuse.py` give the calling program clear errors, `log.py` has the client's logger, and `lazy.py`
-the lazy imports that keep commands quick to start.
+`arguments.py` and `misuse.py` give the calling program clear errors, and `log.py` has the client's logger.
 """

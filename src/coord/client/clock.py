@@ -10,7 +10,7 @@ from typing import Final
 from coord.protocol.client_protocol import bad_timeout
 from coord.system import real_time
 
-Clock = Callable[[], float]
+type Clock = Callable[[], float]
 """A function that returns the seconds since an arbitrary moment, so only differences are meaningful."""
 
 BOOT_TIME: Final = getattr(time, "CLOCK_BOOTTIME", getattr(time, "CLOCK_MONOTONIC", None))

@@ -25,8 +25,8 @@ from coord.types import KeyValue, SortOrder, SortTarget
 
 PageRequest = tuple[bytes, RangeOptions]
 type Reader[Outcome] = Generator[PageRequest, RangeResponse, Outcome]
-Fetch = Callable[[bytes, RangeOptions], RangeResponse]
-FetchAsync = Callable[[bytes, RangeOptions], Awaitable[RangeResponse]]
+type Fetch = Callable[[bytes, RangeOptions], RangeResponse]
+type FetchAsync = Callable[[bytes, RangeOptions], Awaitable[RangeResponse]]
 
 PAGE_BYTES: Final = RANGE_PAGE_BYTES
 """The approximate size of a page, at which a node cuts it off.

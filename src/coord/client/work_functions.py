@@ -18,7 +18,7 @@ from typing import Final
 _YIELDS: Final = inspect.CO_GENERATOR | inspect.CO_ASYNC_GENERATOR
 _AWAITABLE: Final = inspect.CO_COROUTINE | inspect.CO_ITERABLE_COROUTINE
 _LOADS_CONSTANT: Final = "LOAD_CONST", "LOAD_SMALL_INT", "LOAD_COMMON_CONSTANT"
-"""Python 3.14 has an instruction of its own for small numbers, and 3.15 has one for None, True and a few others."""
+"""Small numbers have an instruction of their own, and so have None, True and a few others."""
 TAKES_PLAIN: Final = "with the blocking client, the work must be a regular function"
 TAKES_ASYNC: Final = "with the async client, the work must be an async function"
 

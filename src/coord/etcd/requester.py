@@ -19,7 +19,7 @@ from coord.protocol.ops import Method, Op
 from coord.protocol.server_protocol import reply_id
 from coord.protocol.write_batches import Write, encode_body
 
-OnReply = Callable[[int, Any, ApiError | None], None]
+type OnReply = Callable[[int, Any, ApiError | None], None]
 """A callback `(revision, result, error)` for the node's reply to a request. `error` is None on success."""
 
 LARGE_REPLY_BYTES: Final = 64 * KIB

@@ -53,7 +53,7 @@ from coord.observe.event_spec import parse_time, read_cluster
 from coord.text.durations import span
 from coord.text.printable import printable
 
-Rule = Callable[[Logs], Iterator[Finding]]
+type Rule = Callable[[Logs], Iterator[Finding]]
 RULES: Final[Sequence[Rule]] = (
     changes.member_changes,
     changes.restores,

@@ -6,6 +6,7 @@ import codecs
 import re
 from contextlib import suppress
 from typing import Any, Final
+lazy import tomllib
 
 UTF_16: Final = "utf-16"
 
@@ -47,8 +48,6 @@ def decode_text(data: bytes, *, keeps_crlf: bool = False) -> str:
 
 def parse_toml(text: str) -> dict[str, Any]:
     """Parse the TOML of a settings, profile or users file. Raises `ValueError`, which never quotes a value."""
-    import tomllib  # imported here, because every command imports this module, and few read TOML
-
     # Guard against deeply nested input: `tomllib` recurses into lists and tables, and needs memory that is quadratic in
     # the number of parts of a dotted key.
     if all(line.count(".") <= _LINE_DOTS_MAX for line in _STRINGS_AND_COMMENTS.sub("", text).split("\n")):

@@ -10,8 +10,8 @@ from typing import Any, Final
 
 from coord.loops.loop import Loop
 
-ABORT_SUCCEEDED: Final = object()
-ABORT_FAILED: Final = object()
+ABORT_SUCCEEDED: Final = sentinel("ABORT_SUCCEEDED")
+ABORT_FAILED: Final = sentinel("ABORT_FAILED")
 
 
 def abort_at_once(_: object) -> object:

@@ -48,7 +48,7 @@ from coord.protocol.ops import Method
 from coord.protocol.ranges import RangeRequest, parse_range
 from coord.protocol.requests import CLUSTER_CHANGES, SHAPES, Privilege, check_request
 
-_Handler = Callable[..., None]
+type _Handler = Callable[..., None]
 """A handler takes the `Request`, and then its validated arguments. Its defaults fill in omitted arguments."""
 _RANGE: Final = Method.RANGE
 _VIEW_KEYS: Final = 100

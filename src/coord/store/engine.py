@@ -14,7 +14,7 @@ from coord.store.overlay import Segment
 
 Pair = tuple[bytes, bytes]
 """A key and its value in their stored form, in which the value includes its checksum."""
-Switch = Callable[[], None]
+type Switch = Callable[[], None]
 """A callback that makes the engine use a replacement file, such as a packed copy. The event loop must call it before
 any further commit or sync."""
 

@@ -4,8 +4,8 @@
 2. The main thread exits. OpenSSL's exit handler frees the states of all threads, and its locks.
 3. The first thread goes on. The process crashes, although its work has succeeded.
 
-`Thread.join` does not prevent this: before Python 3.13, it returns before step 1. A daemon thread that waits for the
-GIL is in the same race, because the interpreter ends it. Only the kernel knows whether a thread still runs.
+A daemon thread that waits for the GIL is in that race too, because the interpreter ends it. Only the kernel knows
+whether a thread still runs.
 """
 
 from __future__ import annotations

@@ -28,7 +28,7 @@ from coord.errors import ConnectionFailed
 from coord.loops.on_threads.scheduler import Scheduler
 from coord.testing.redirect import Redirect, existing, pause_views
 
-Patch = Callable[[type, str, object], None]
+type Patch = Callable[[type, str, object], None]
 """A function like `monkeypatch.setattr`, which replaces an attribute until the test ends."""
 _OF_ASYNC: Final = "open the async client inside a test or a fixture that uses the fixture coord_endpoints"
 _OF_BLOCKING: Final = (

@@ -77,11 +77,11 @@ class HttpResponse:
     headers: tuple[tuple[str, str], ...] = ()
 
 
-Handler = Callable[[HttpRequest, str], Awaitable[HttpResponse]]
-CheckKey = Callable[[str, bytes, str], Awaitable[None]]
+type Handler = Callable[[HttpRequest, str], Awaitable[HttpResponse]]
+type CheckKey = Callable[[str, bytes, str], Awaitable[None]]
 """A callback `(common_name, key, peer)` that checks a client's certificate, and raises `RefusedError` to reject it. The
 callback must enforce its own timeout."""
-AnswerPlain = Callable[[HttpRequest], HttpResponse | None]
+type AnswerPlain = Callable[[HttpRequest], HttpResponse | None]
 """A callback that answers a plain HTTP request, such as a health check, on an established connection. It returns None
 if the request is a call of etcd's JSON API, which the link then handles itself."""
 

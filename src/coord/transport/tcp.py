@@ -16,7 +16,7 @@ from coord.loops.loop import Event
 from coord.system.windows import IS_WINDOWS
 from coord.transport.resolver import DESCRIPTORS, Address, Addresses, Lookup, address_of, look_up
 
-Resolver = Callable[[str, int], Awaitable[Addresses]]
+type Resolver = Callable[[str, int], Awaitable[Addresses]]
 """A custom DNS lookup `(host, port)` that `connect` uses instead of `resolve`."""
 STAGGER_S: Final = 0.25
 """How long to wait for a connection attempt before also trying the host's next address, as in RFC 8305 (Happy

@@ -246,18 +246,9 @@ async def wait_for_a_lock(session: coord.Session) -> None:
 
 @contextlib.asynccontextmanager
 async def move_on_after(seconds: float) -> AsyncGenerator[None]:
-    """Run a block under `asyncio.timeout`, and suppress its expiry as all releases from Python 3.11.3 on would.
-
-    Until 3.11.2, which Debian 12 has, a timeout swallows nothing if the task had been cancelled before the block began.
-    That would hide the faults that the tests below look for.
-    """
-    cancelling = asyncio.current_task().cancelling()
-    try:
-        async with asyncio.timeout(seconds) as timeout:
+    with contextlib.suppress(TimeoutError):
+        async with asyncio.timeout(seconds):
             yield
-    except TimeoutError, asyncio.CancelledError:
-        if not timeout.expired() or asyncio.current_task().cancelling() > cancelling:
-            raise
 
 
 async def wait_under_a_timeout(session: coord.Session) -> None:

@@ -12,21 +12,7 @@ from coord.loops.on_asyncio.tasks import has_started
 from simulators.loops.virtual import run_on_asyncio
 from tests.client.environments.test_asyncio import run_scenario
 
-
-def start_at_once(loop, coroutine, **options):
-    """Stands in for `asyncio.eager_task_factory`, which Python 3.11 lacks."""
-    parent = asyncio.current_task(loop)
-    task = asyncio.Task(coroutine, loop=loop, **options)
-    first_step = loop._ready.pop()
-    if parent:
-        asyncio.tasks._leave_task(loop, parent)
-    first_step._run()
-    if parent:
-        asyncio.tasks._enter_task(loop, parent)
-    return task
-
-
-EAGER = getattr(asyncio, "eager_task_factory", start_at_once)
+EAGER = asyncio.eager_task_factory
 FACTORIES = {
     "default": None,
     "lazy": lambda loop, coroutine, **options: asyncio.Task(coroutine, loop=loop, **options),

@@ -43,7 +43,6 @@ class Interrupter:
         self.where = ""
 
     def __enter__(self) -> Interrupter:
-        # A hook that raises is removed, and Python 3.11 may call it once more. A bound method would be freed by then.
         sys.setprofile(self)
         return self
 

@@ -157,7 +157,6 @@ class ReentrantCaller:
         self.work = work
 
     def __enter__(self) -> ReentrantCaller:
-        # Python 3.11 may call a hook again after a destructor has removed it. A bound method would be freed by then.
         sys.setprofile(self)
         return self
 

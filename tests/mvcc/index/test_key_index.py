@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import gc
-import sys
 from typing import Any
 
 import pytest
@@ -98,8 +97,6 @@ def test_the_garbage_collector_tracks_no_object_per_key() -> None:
     index.keys.slice(b"\0", None, 10)
     gc.collect()
     for shard in (*index._states, *index._history, *index.keys._blocks):
-        # From 3.14 on, Python tracks every dict. docs/operations.md says what that costs.
-        assert gc.is_tracked(shard) is (sys.version_info >= (3, 14))
         for key, value in shard.items():
             assert not gc.is_tracked(key)
             assert not gc.is_tracked(value)

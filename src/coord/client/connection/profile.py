@@ -6,11 +6,17 @@ import os
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final
+lazy from pathlib import Path
 
 from attrs import evolve, field, frozen
 
 from coord.client.connection.endpoints import parse_endpoints
 from coord.text.redaction import PROFILE_START, hide_login, redact, redacted_repr, refuse_secret
+lazy from coord.files.host_files import HostFiles
+lazy from coord.files.members_file import read_members
+lazy from coord.files.text_file import decode_text, parse_toml
+lazy from coord.transport.tls.context import Tls, read_pem
+lazy from coord.transport.tls.inline import InlineTls
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -84,9 +90,6 @@ class Profile:
         """
         if verify and not (self.cacert or self.cert or self.key or self.requires_tls):
             return None
-        from coord.transport.tls.context import Tls  # imported late, because it loads OpenSSL
-        from coord.transport.tls.inline import InlineTls
-
         values = {"cacert": self.cacert, "cert": self.cert, "key": self.key}
         names = [f"{key} of {self.path}" if _PEM_MARK in value else value for key, value in values.items()]
         texts = tuple((name, value) for name, value in zip(names, values.values(), strict=True) if name != value)
@@ -96,10 +99,6 @@ class Profile:
 
 def read_profile(path: str | os.PathLike[str]) -> Profile:
     """Read a profile. Raises `ValueError`, which names the file and the problem, but never includes a secret."""
-    from pathlib import Path  # imported late, so that commands without a profile start faster
-
-    from coord.files.text_file import decode_text, parse_toml
-
     refuse_secret("the path of the profile", os.fsdecode(path))
     try:
         file = Path(path).expanduser().absolute()
@@ -121,8 +120,6 @@ def read_profile(path: str | os.PathLike[str]) -> Profile:
         if texts[key] and _PEM_MARK not in texts[key]:
             texts[key] = str(file.parent / texts[key])
     if members_file := texts.pop("members-file"):
-        from coord.files.members_file import read_members
-
         # Add the client URLs from the member list that the local node keeps in a file. Ignore that file if it is
         # unreadable, so that the profile still works when it is copied to another host.
         with suppress(ValueError):
@@ -152,8 +149,6 @@ def _texts_of_host(members_file: Path, *, has_certificate: bool) -> dict[str, st
     Returns them as PEM texts by profile setting, without those that are unreadable. They override the copies in the
     profile, which may be outdated.
     """
-    from coord.files.host_files import HostFiles
-
     host = HostFiles(members_file)
     found = {}
     with suppress(OSError, ValueError):
@@ -219,6 +214,4 @@ def pem_of(value: str) -> str:
 
     Raises `OSError`.
     """
-    from coord.transport.tls.context import read_pem
-
     return value if not value or _PEM_MARK in value else read_pem(value).decode("ascii", "ignore")

@@ -15,6 +15,7 @@ from coord.client.connection.profile import VARIABLE, Profile, check_namespace, 
 from coord.client.core.credentials import Credentials
 from coord.client.core.known_endpoints import KnownEndpoints
 from coord.client.log import LOG
+lazy from coord.transport.tls.context import ReloadingContext
 
 if TYPE_CHECKING:
     from coord.transport.tls.context import ReloadingContext, Tls
@@ -148,8 +149,6 @@ def _lost_part(old: Profile, new: Profile) -> str:
 def _context_of(tls: Tls | None) -> ReloadingContext | None:
     if tls is None:
         return None
-    from coord.transport.tls.context import ReloadingContext  # imported late, because it loads OpenSSL
-
     files = [file for file in (tls.ca_file, tls.cert_file, tls.key_file) if file]
     return ReloadingContext(tls.context, files, lambda why: PROFILE_LOG.warning(_KEPT, why))
 

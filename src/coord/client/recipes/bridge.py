@@ -34,9 +34,8 @@ if TYPE_CHECKING:
     from coord.client.sync.driver import BlockingDriver
     from coord.client.sync.portal import Portal
 
-# The opcode with which a `with` statement looks up `__exit__`. It is `LOAD_SPECIAL` from Python 3.14 on, and
-# `BEFORE_WITH` in earlier versions.
-_LOOKUP_BY_WITH: Final = opmap.get("BEFORE_WITH") or opmap.get("LOAD_SPECIAL")
+_LOOKUP_BY_WITH: Final = opmap["LOAD_SPECIAL"]
+"""The opcode with which a `with` statement looks up `__exit__`."""
 _latest: Final = threading.local()
 """Thread-local state. Its `statement` attribute is a weak reference to the `Statement` of the `with` statement that
 this thread is about to enter."""

@@ -6,7 +6,6 @@ The threads are daemons, so they do not keep the program from ending.
 from __future__ import annotations
 
 import _thread
-import atexit
 import sys
 import threading
 import time
@@ -84,14 +83,8 @@ def start(work: Callable[..., object], *arguments: object, name: str | None = No
         raise
 
 
-@atexit.register
 def await_starts() -> None:
-    """Delay the interpreter's exit while a thread is starting. Otherwise Debian 12's Python 3.11.2 can crash:
-
-    1. Python allocates the state of a new thread, and asks the operating system to create the thread.
-    2. The program ends, and Python frees the states of all daemon threads.
-    3. The new thread is scheduled, and reads its freed state.
-    """
+    """Wait until the threads that `start` was asked for are running."""
     forks.count()
     deadline = real_time.monotonic() + _START_S_MAX
     while _starting and real_time.monotonic() < deadline:
@@ -103,7 +96,7 @@ forks.after_fork(_starting.clear)
 
 class _RLock(_thread.RLock):  # type: ignore[misc]
     def __enter__(self) -> bool:  # type: ignore[override]
-        # Keep Ctrl-C from leaking the lock. Python 3.14 runs signal handlers after calling an `__enter__` that is
+        # Keep Ctrl-C from leaking the lock. Python runs signal handlers after calling an `__enter__` that is
         # written in C, before `with` protects the block. It runs none after unpacking an iterator, or after a Python
         # function returns, hence this odd way to call `acquire`. `__exit__` must remain the C implementation.
         (is_acquired,) = map(self.acquire, [True])

@@ -46,7 +46,7 @@ _QUEUE_KEY: Final = re.compile(rb"(records/)?[0-9a-f]{16}\Z|held/|waiting/|set-a
 """Matches what follows a queue's prefix in the queue's own keys. A program may store unrelated keys under that
 prefix."""
 _PAGE: Final = 1000
-_Read = Callable[[Request[Any]], Steps[Any]]
+type _Read = Callable[[Request[Any]], Steps[Any]]
 """A function that performs one read. The caller supplies it, and so decides how to retry during an outage."""
 
 

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from coord.node.core.ports import NodePort
 
 Message = list[Any]
-_Convert = Callable[[Any], Any]
+type _Convert = Callable[[Any], Any]
 """Converts the wire value of a scalar (non-message) field to its Python value."""
 
 _VARINT: Final = 0

@@ -17,7 +17,7 @@ from coord.limits import ETCD_FIELDS_MAX, ETCD_MESSAGES_MAX, TXN_DEPTH_MAX
 Todo = deque[tuple[Any, ...]]
 """The queue of messages that still have to be decoded. Each item holds the arguments for one call of a `Fill`, except
 for the first argument, which is this queue."""
-Fill = Callable[..., tuple[int, int]]
+type Fill = Callable[..., tuple[int, int]]
 """A function that decodes one message, or a part of it, and queues its nested messages. It returns how many fields it
 has read, and how many messages it has queued."""
 

@@ -28,7 +28,7 @@ from coord.etcd.files.bolt_pages import (
     read_meta,
 )
 
-ReadAt = Callable[[int, int], bytes]
+type ReadAt = Callable[[int, int], bytes]
 """A function `(offset, length)` that reads `length` bytes of a file, or fewer at its end."""
 Pair = tuple[bytes, bytes]
 

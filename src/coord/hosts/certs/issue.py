@@ -160,7 +160,7 @@ def _builder(
         .serial_number(x509.random_serial_number())
         .not_valid_before(start)
         .not_valid_after(end)
-        # Python 3.13 rejects certificates that lack the subject key identifier or the authority key identifier.
+        # Python rejects certificates that lack the subject key identifier or the authority key identifier.
         .add_extension(x509.SubjectKeyIdentifier.from_public_key(key), critical=False)
     )
 

@@ -111,7 +111,7 @@ class ApiServer(Api):
         content_type = "application/merge-patch+json" if method == "PATCH" else "application/json"
         try:
             context = ssl.create_default_context(cafile=self.account / "ca.crt")
-            # Python 3.13's strict mode rejects the CAs of older Kubernetes clusters, which lack an extension. kubectl
+            # Python's strict mode rejects the CAs of older Kubernetes clusters, which lack an extension. kubectl
             # accepts them.
             context.verify_flags &= ~ssl.VERIFY_X509_STRICT
             token = (self.account / "token").read_text().strip()

@@ -29,7 +29,7 @@ from coord.server.tls.self_signed import SelfSignedCertificate
 from coord.store.snapshot.contents import Contents
 from coord.text.shell import for_shell
 
-Restore = Callable[[ServeConfig, Path, Path], Contents]
+type Restore = Callable[[ServeConfig, Path, Path], Contents]
 """Makes a data directory from a backup. Raises `NodeError` or `CommandError`."""
 
 _POLL_S: Final = 5.0

@@ -77,8 +77,7 @@ def is_cancelled() -> bool:
     """Return whether the current task is really being cancelled, and clear stray cancellations.
 
     Application code that runs in a nursery's task can raise the task's `cancelling()` count by itself. It may cancel
-    the task as a timeout. Before Python 3.13, a `TaskGroup` whose child fails does so too, and leaves the count raised.
-    Such cancellations are undone, unless the nursery is ending its tasks.
+    the task as a timeout. Such cancellations are undone, unless the nursery is ending its tasks.
     """
     task = current_task()
     if (scope := _scope_of.get(task)) is not None and not scope.ends_tasks:

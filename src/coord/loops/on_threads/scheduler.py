@@ -22,7 +22,7 @@ STALE_TIMERS: Final = 256
 """Cancelled timers stay in the heap until there are more than this many, and they make up more than half of it. Then
 they are all removed at once."""
 
-Abort = Callable[[Any], Any]
+type Abort = Callable[[Any], Any]
 """A callback that is called if a waiting task is cancelled, and says whether the wait ends. See `Loop.wait`."""
 
 

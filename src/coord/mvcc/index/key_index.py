@@ -1,8 +1,8 @@
 """The key index, which maps each key to the positions `(revision, sub)` of its records.
 
-The state of a key is packed into bytes, and kept in dicts of bytes, which the garbage collector skips before Python
-3.14. With a million keys in tuples or lists, a full collection would stop the event loop for 0.1 s. The index is
-sharded into many small dicts, because resizing one dict of a million keys takes 70 ms.
+The state of a key is packed into bytes, which the garbage collector does not track. With a million keys in tuples or
+lists, a full collection would stop the event loop for 0.1 s. The index is sharded into many small dicts, because
+resizing one dict of a million keys takes 70 ms.
 
 A key's most recent older positions are stored in the same bytes, in front of its state. In a large index, CPU cache
 misses are most of the cost of a put, so everything that a put needs is in one place.

@@ -1,8 +1,7 @@
 """A sorted set of keys, divided into blocks that are sorted lazily, when a range reads them.
 
 A put appends a key to its block, and a range sorts only the blocks that it reads. So the cost of neither grows with the
-number of other keys. A block is a dict used as a list, because the garbage collector skips a dict of bytes before
-Python 3.14. With lists or tuples, a million keys would stop the event loop for 50 ms.
+number of other keys. A block is a dict used as a list, so that removing a key needs no search.
 
 Each block has a lower and an upper bound for the revisions at which its keys were added. So a read of the past skips
 the blocks that have not changed since, and a search for the oldest keys skips blocks that have only newer ones. Such a

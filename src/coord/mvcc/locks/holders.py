@@ -39,7 +39,7 @@ _RUN: Final = 16_384
 LockId = tuple[bytes, bool]
 """Identifies a lock as `(name, is_read_write)`. A plain lock and a read-write lock of the same name are listed
 separately."""
-_Save = Callable[[int, bytes, LockNote, int, bool], None]
+type _Save = Callable[[int, bytes, LockNote, int, bool], None]
 """A callback that saves since when a lock's key has held or awaited the lock. Its arguments are the lease, the key, the
 key's current metadata (`LockNote`), the Unix time in ms, and whether the key holds the lock."""
 

@@ -22,7 +22,7 @@ from coord.mvcc.slicing import Steps
 from coord.protocol.ranges import RangeRequest
 from coord.types import SortOrder, SortTarget
 
-Read = Callable[[Sequence[Position]], list[bytes]]
+type Read = Callable[[Sequence[Position]], list[bytes]]
 """A function that returns the records at the given positions, which must exist."""
 RangeResult = tuple[list[bytes], bool, int]
 """`(records, more, count)`. As in etcd, `count` ignores the limit and the filters."""

@@ -29,7 +29,7 @@ from coord.protocol.ops import Method
 
 _TIMEOUT_S: Final = 0.8
 """How long to wait for the other members. It is below a second, after which a client also tries another node."""
-_Merge = Callable[[list[int], list[Answer]], object]
+type _Merge = Callable[[list[int], list[Answer]], object]
 
 
 @define(eq=False, repr=False)

@@ -33,7 +33,7 @@ _HEADS_COMPARED: Final = 256
 _HUNG_S: Final = 1.0
 _STOP_WAIT_S: Final = 1.0
 
-Found = Callable[[dict[int, Author], BaseException | None], None]
+type Found = Callable[[dict[int, Author], BaseException | None], None]
 
 
 @define(eq=False, repr=False)

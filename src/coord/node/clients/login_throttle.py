@@ -20,8 +20,8 @@ from coord.node.core.ports import Sink, Worker
 
 WRONG_PER_S: Final = 2
 
-Job = Callable[[], Any]
-Done = Callable[[BaseException | None], None]
+type Job = Callable[[], Any]
+type Done = Callable[[BaseException | None], None]
 
 
 @define(eq=False)

@@ -26,7 +26,7 @@ STALL_S = 0.05
 
 This is ten times the time budget of a turn."""
 
-Turn = Callable[[], bool]
+type Turn = Callable[[], bool]
 """A method that handles a part's inbox. It returns True if it stopped with work left, to let other parts run."""
 Step = tuple[object, Turn]
 """A pair `(inbox, turn)`. A pass that only serves puts and gets skips the turn unless `inbox` is truthy."""

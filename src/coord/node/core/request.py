@@ -18,7 +18,7 @@ from coord.node.core.ports import Refused, Sink
 from coord.node.core.replies import reply_error, reply_value
 from coord.protocol.requests import QUESTIONS, SHAPES
 
-Serve = Callable[[], bytes | Steps[bytes | None] | None]
+type Serve = Callable[[], bytes | Steps[bytes | None] | None]
 """A function that serves a request.
 
 It returns the encoded result, or a generator that computes the result in slices, or None if it sends the reply itself

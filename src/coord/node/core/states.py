@@ -92,7 +92,7 @@ from attrs import define, field, frozen
 
 from coord.node.core.ports import Log
 
-Condition = Callable[[], bool]
+type Condition = Callable[[], bool]
 
 
 class State(StrEnum):

@@ -27,7 +27,7 @@ from coord.protocol.requests import check_request
 from coord.raft.types import Configuration
 from coord.types import Role
 
-Done = Callable[[Any], None]
+type Done = Callable[[Any], None]
 """A callback that receives the result of a membership change, as coord.cddl defines it, or the `ApiError` that refused
 it."""
 

@@ -12,7 +12,7 @@ from coord.node.core.ports import Sink
 from coord.node.core.request import CallbackSink
 from coord.protocol.peer.messages import Call
 
-Dispatch = Callable[[Sink, int, int, int, list[Any]], None]
+type Dispatch = Callable[[Sink, int, int, int, list[Any]], None]
 """A function that handles a request on this node. Its arguments are the sink, the request id, the method, the timeout
 in ms, and the request's arguments."""
 

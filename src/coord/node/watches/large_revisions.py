@@ -23,7 +23,7 @@ Steps = Generator[bool, None, str | None]
 """A generator that sends one revision. It yields True after progress, and False while the client must read first.
 
 It returns None on success, or the reason why it gave up."""
-WriteRevision = Callable[[Watch, int, Callable[[], Iterator[Fragment]]], Steps]
+type WriteRevision = Callable[[Watch, int, Callable[[], Iterator[Fragment]]], Steps]
 """The optional method `write_revision`, with which a `Sink` for another protocol sends a revision to one watch.
 
 Its last argument returns a new iterator over the fragments, so they can be read several times. The generator is closed

@@ -32,7 +32,7 @@ _DAY_S: Final = 86_400.0
 _EXPIRY_CHECK_S: Final = 600.0
 """How often expiry dates are checked. This can be infrequent, because the warnings begin days in advance."""
 
-Disconnect = Callable[[Callable[[Link], bool], str], Awaitable[None]]
+type Disconnect = Callable[[Callable[[Link], bool], str], Awaitable[None]]
 """A function `disconnect(is_affected, reason)` that closes each link for which `is_affected` returns True."""
 
 
@@ -154,8 +154,7 @@ async def monitor_certificates(
         if self_signed.is_used and max(now[0] - renewed_at[0], abs(now[1] - renewed_at[1])) >= _EXPIRY_CHECK_S:
             renewed_at = now
             try:
-                # Renew on a thread, because importing the library that creates certificates takes some tenths of a
-                # second.
+                # Renew on a thread, because that makes a key and syncs files.
                 await trio.to_thread.run_sync(self_signed.renew)
             except (ConfigError, RuntimeError) as error:
                 log("tls.files.refused", reason=str(error))

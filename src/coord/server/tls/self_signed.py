@@ -26,10 +26,10 @@ _DAY_S: Final = 86_400.0
 _NAME: Final = re.compile(r"(?:(?!-)[a-z0-9_-]{1,63}(?<!-)\.)*(?![0-9]+\.?\Z|-)[a-z0-9_-]{1,63}(?<!-)\.?")
 _NAME_MAX: Final = 253
 
-MakeCertificate = Callable[[Path, Iterable[str], int], None]
+type MakeCertificate = Callable[[Path, Iterable[str], int], None]
 """A function `make(directory, hosts, days)` that creates a certificate for `hosts`, valid for `days`, and writes it to
 `directory`. Raises `ConfigError`."""
-MakeSuccessor = Callable[[CaState], tuple[str, str, str]]
+type MakeSuccessor = Callable[[CaState], tuple[str, str, str]]
 """A function that creates the next CA for a rotation, and returns its certificate, key and cross-certificate for
 `CaState.begun`. Raises `ConfigError`."""
 

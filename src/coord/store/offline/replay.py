@@ -31,7 +31,7 @@ from coord.store.store import FlushJob, Store, open_store
 from coord.wal.archive.file import EntryChunk
 from coord.wal.archive.reader import ArchiveReader
 
-ReportProgress = Callable[[int], object]
+type ReportProgress = Callable[[int], object]
 """A progress callback, which gets the Unix time in milliseconds up to which the archive has been applied."""
 
 

@@ -43,10 +43,10 @@ _CHUNK_BYTES_MAX: Final = SNAPSHOT_CHUNK_BYTES + 16 * MIB
 """The largest chunk that a reader accepts. The last pair of a chunk may exceed the target size, and can be as large as
 the largest request."""
 
-Pause = Callable[[], object]
+type Pause = Callable[[], object]
 """A callback that is called between the chunks of a snapshot. It may sleep, to throttle the work."""
 
-Read = Callable[[int], bytes]
+type Read = Callable[[int], bytes]
 """Returns the next bytes of a file or a pipe: as many as asked for, or fewer at the end."""
 
 

@@ -26,7 +26,7 @@ from coord.errors import DataDirError, DiskError, DiskFullError
 
 BLOCK: Final = 512
 
-Choose = Callable[[int], int]
+type Choose = Callable[[int], int]
 """A function that picks which of n possible states survives a power failure. Given n, it returns 0 for the last synced
 state, up to n−1 for the newest state."""
 

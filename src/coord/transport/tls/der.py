@@ -14,6 +14,7 @@ from contextlib import suppress
 from hashlib import sha256
 from typing import Final
 
+_INTEGER: Final = 0x02
 SEQUENCE: Final = 0x30
 _BLOCK: Final = re.compile(rb"-----BEGIN ([A-Z0-9 ]+)-----(.*?)-----END \1-----", re.DOTALL)
 
@@ -21,15 +22,24 @@ _BLOCK: Final = re.compile(rb"-----BEGIN ([A-Z0-9 ]+)-----(.*?)-----END \1-----"
 def key_of(certificate: bytes) -> bytes:
     """Return the SHA-256 of a certificate's SubjectPublicKeyInfo, or empty bytes if it is not a DER certificate."""
     try:
-        signed = next(items(next(items(certificate))[1]))[1]
         # The public key is the fifth SEQUENCE, after the signature algorithm, issuer, validity and subject (RFC 5280
         # §4.1).
-        info = [content for tag, content in items(signed) if tag == SEQUENCE][4]
+        info = [content for tag, content in _signed_items(certificate) if tag == SEQUENCE][4]
     except ValueError, IndexError, StopIteration:
         return b""
     size = len(info).to_bytes(-(-len(info).bit_length() // 8), "big")
     head = (SEQUENCE,) if len(info) < 0x80 else (SEQUENCE, 0x80 | len(size))
     return sha256(bytes(head) + size + info).digest()
+
+
+def serial_of(certificate: bytes) -> int:
+    """Return the serial number of a DER certificate that OpenSSL has accepted."""
+    serial = next(content for tag, content in _signed_items(certificate) if tag == _INTEGER)
+    return int.from_bytes(serial, signed=True)
+
+
+def _signed_items(certificate: bytes) -> Iterator[tuple[int, bytes]]:
+    return items(next(items(next(items(certificate))[1]))[1])
 
 
 def key_in(pem: bytes) -> bytes:

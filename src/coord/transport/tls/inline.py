@@ -7,6 +7,7 @@ import ssl
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
+lazy from tempfile import TemporaryDirectory
 
 from attrs import field, frozen
 
@@ -50,8 +51,6 @@ def _as_file(text: str) -> Iterator[str]:
             memory.write(text.encode())
             yield f"/proc/self/fd/{memory.fileno()}"
     else:
-        from tempfile import TemporaryDirectory
-
         # Use a temporary directory, because on Windows an open `NamedTemporaryFile` cannot be opened a second time.
         # Only the current user can access the directory.
         with TemporaryDirectory() as directory:

@@ -13,7 +13,7 @@ from coord.loops.current import current_loop
 from coord.reasons import Reason, ReasonCode
 from coord.system import real_time
 from coord.transport.link import THIS_SIDES_CERTIFICATE, TlsFailed
-from coord.transport.tls.der import key_of
+from coord.transport.tls.der import key_of, serial_of
 
 _READ_BYTES: Final = 64 * 1024
 _RECORD_BYTES: Final = 16 * 1024
@@ -197,11 +197,9 @@ class TlsSocket(socket.socket):
     def _check_serials(self) -> None:
         """Refuse the other side if a certificate that it has sent is among those that the context lists as revoked."""
         tls: Any = self._tls
-        if revoked := getattr(tls.context, "revoked", None):
-            # Use the private `_sslobj`, because `get_unverified_chain` is public only from Python 3.13 on.
-            chain = [int(one.get_info()["serialNumber"], 16) for one in tls._sslobj.get_unverified_chain() or ()]
-            if not revoked.isdisjoint((self.serial(), *chain)):
-                raise _refuse_certificate(_VERIFY_ERRORS[23] + _describe_certificate(tls))
+        revoked = getattr(tls.context, "revoked", None)
+        if revoked and not revoked.isdisjoint((self.serial(), *map(serial_of, tls.get_unverified_chain()))):
+            raise _refuse_certificate(_VERIFY_ERRORS[23] + _describe_certificate(tls))
 
     @property
     def has_chosen_http2(self) -> bool:

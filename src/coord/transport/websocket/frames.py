@@ -11,7 +11,7 @@ import struct
 from typing import Final
 
 from coord.system import forks
-from coord.transport.websocket import library
+from coord.transport.websocket import masking
 
 BINARY: Final = 0x82
 """The first byte of a frame with a whole binary message."""
@@ -72,7 +72,7 @@ def masked_binary_frame(message: bytes) -> bytes:
         head = struct.pack("!BBH", BINARY, MASKED | LENGTH_16, length)
     else:
         head = struct.pack("!BBQ", BINARY, MASKED | LENGTH_64, length)
-    return b"".join((head, mask, library.apply_mask(message, mask)))
+    return b"".join((head, mask, masking.apply_mask(message, mask)))
 
 
 def close_reason(text: str) -> str:

@@ -9,7 +9,11 @@ from __future__ import annotations
 import logging
 import socket
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Final
+from typing import Final
+
+from websockets.exceptions import PayloadTooBig
+from websockets.frames import Opcode
+from websockets.protocol import Protocol, Side, State
 
 from coord.limits import (
     CONTROL_FRAMES_PER_SECOND,
@@ -35,7 +39,7 @@ from coord.transport.link import (
 )
 from coord.transport.socket_stream import SocketStream
 from coord.transport.timer import TICK_S, ticks
-from coord.transport.websocket import library
+from coord.transport.websocket import masking
 from coord.transport.websocket.frames import (
     BINARY,
     FIRST_FRAGMENT,
@@ -51,17 +55,11 @@ from coord.transport.websocket.frames import (
     masked_binary_frame,
 )
 
-if TYPE_CHECKING:
-    from websockets.protocol import Protocol
-
 _MESSAGE_COMPLETE_TICKS: Final = ticks(MESSAGE_COMPLETE_TIMEOUT_S)
 _CONTROL_FRAMES_PER_TICK: Final = int(CONTROL_FRAMES_PER_SECOND * TICK_S)
 _ROUND_TRIP_TICKS: Final = ticks(ROUND_TRIP_INTERVAL_S)
 """The number of timer ticks between the pings that measure the round-trip time. The samples feed a metric, and the
 distances between members by which the leader is placed."""
-_LIBRARY_TICKS: Final = ticks(2.0)
-"""A process whose links have run for this many ticks imports `websockets` even if it is not needed yet. If the import
-waited for the first ping, perhaps days later, the package's files might be gone by then."""
 _TIMED_PING: Final = b"timed"
 _TOO_BIG: Final = "message too big"
 _OF_MESSAGES: Final = (BINARY, MIDDLE_FRAGMENT, FIRST_FRAGMENT, LAST_FRAGMENT)
@@ -133,8 +131,6 @@ class WebSocketLink(SocketStream):
     def _protocol(self) -> Protocol:
         """The `websockets` state machine for control and invalid frames. Created lazily, to keep new links cheap."""
         if self._lazy_protocol is None:
-            from websockets.protocol import Protocol, Side
-
             side = Side.SERVER if self._mask_bit else Side.CLIENT
             self._lazy_protocol = Protocol(side, max_size=self._max_message_bytes, logger=SILENT_LOGGER)
         return self._lazy_protocol
@@ -226,7 +222,7 @@ class WebSocketLink(SocketStream):
                 # copying a long message twice.
                 message = data[body:after] if type(data) is bytes else bytes(memoryview(data)[body:after])
                 if mask_bit:
-                    message = library.apply_mask(message, bytes(data[body - mask_bytes : body]))
+                    message = masking.apply_mask(message, bytes(data[body - mask_bytes : body]))
                 if kind == BINARY and self._fragments is None:
                     self._inbox.append(message)
                     start = after
@@ -260,9 +256,6 @@ class WebSocketLink(SocketStream):
         return len(self._rest) + len(self._fragments or b"")
 
     def _feed_protocol(self, data: bytes) -> None:
-        from websockets.frames import Opcode
-        from websockets.protocol import State
-
         protocol = self._protocol
         protocol.receive_data(data)
         for frame in protocol.events_received():
@@ -331,8 +324,6 @@ class WebSocketLink(SocketStream):
 
     def _finish_by_protocol(self) -> None:
         """Record that `_protocol` has closed the link, because the other side sent a close frame or a bad frame."""
-        from websockets.exceptions import PayloadTooBig
-
         protocol = self._protocol
         if protocol.parser_exc is None and protocol.close_rcvd is not None:
             self._finish(int(protocol.close_rcvd.code), protocol.close_rcvd.reason, LinkEnd.PEER)
@@ -369,8 +360,6 @@ class WebSocketLink(SocketStream):
     def on_tick(self, tick: int) -> None:
         """Close the link if a partly received message has stalled, and check the other timeouts."""
         self._control_frames = 0
-        if tick > _LIBRARY_TICKS:
-            library.load()
         if self._observe_round_trip is not None and not tick % _ROUND_TRIP_TICKS:
             self._send_timed_ping()
         if self.closed is None and self._partial_since is not None:

@@ -39,7 +39,7 @@ the factor of 2 leaves room for the lists of lengths and terms."""
 
 Fingerprint = tuple[int, int]
 """Term of an entry, and the CRC32C of its data or 0 if that is not known."""
-Read = Callable[[int], bytes]
+type Read = Callable[[int], bytes]
 """Returns the next bytes of a file: as many as asked for, or fewer at the end."""
 
 

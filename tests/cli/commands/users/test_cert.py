@@ -5,15 +5,12 @@ from __future__ import annotations
 import codecs
 import ssl
 import stat
-import sys
-import tomllib
 from base64 import b64encode
 from collections.abc import Callable
 from contextlib import nullcontext
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from textwrap import indent
-from types import SimpleNamespace
 
 import pytest
 import trustme
@@ -23,7 +20,7 @@ from coord.hosts.certs import files as certificate_files
 from coord.hosts.certs.files import local_files, read_ca, write_all
 from coord.hosts.certs.issue import make_ca, make_client
 from coord.transport.tls.context import ServerTls
-from tests.cli.runners import SOURCE, clean_environ, run_here
+from tests.cli.runners import clean_environ, run_here
 
 SERVER = ssl.PROTOCOL_TLS_SERVER
 CLIENT = ssl.PROTOCOL_TLS_CLIENT
@@ -48,7 +45,7 @@ def make(*lines: str) -> None:
 
 
 def context(protocol: int, name: str, directory: str = "certs") -> ssl.SSLContext:
-    """Return a context that verifies as strictly as Python 3.13 does by default."""
+    """Return a context that verifies as strictly as Python does by default."""
     made = ssl.SSLContext(protocol)
     made.verify_mode = ssl.CERT_REQUIRED
     made.verify_flags |= ssl.VERIFY_X509_STRICT
@@ -295,22 +292,6 @@ def test_a_ca_of_trustme_can_sign(directory: Path) -> None:
     company.private_key_pem.write_to_path("certs/ca.key")
     make("node n1", "node n2")
     assert shake_hands("n1", "n2", "n2") == "n1"
-
-
-@pytest.mark.parametrize("found", [None, SimpleNamespace(__version__="41.0.7")])
-def test_without_cryptography_the_error_says_how_to_install_it(monkeypatch: pytest.MonkeyPatch, found: object) -> None:
-    dependencies = tomllib.loads((SOURCE.parent / "pyproject.toml").read_text())["project"]["dependencies"]
-    [needed] = [one for one in dependencies if one.startswith("cryptography")]
-    for name in [name for name in sys.modules if name.startswith("coord.hosts.certs")]:
-        monkeypatch.delitem(sys.modules, name)
-    monkeypatch.setitem(sys.modules, "cryptography", found)
-    for line in ("ca", "node n1", "cluster n1=10.0.0.5", "client alice", "show"):
-        status, _, stderr = coord(line)
-        assert status == 1
-        assert stderr == (
-            "Error: working with certificates needs the Python package cryptography, version 42 or later; "
-            f"install it with: {sys.executable} -m pip install '{needed}'\n"
-        )
 
 
 def test_certificates_for_localhost_are_made_once_and_reused(directory: Path) -> None:

@@ -3,13 +3,11 @@
 # ruff: noqa: PT012  # nested blocks, as programs write them; the loss ends them
 
 import asyncio
-import threading
 
 import anyio
 import pytest
 
 from coord import ClientClosed, LockLost, LockTaken
-from coord.client.sync import driver
 from tests.client.recipes.blocking_rig import a_client, served, wait_until
 
 loops = pytest.mark.parametrize("backend", ["asyncio", "trio"])
@@ -55,10 +53,7 @@ def test_tasks_take_turns_in_one_run_after_another(listener, client, backend):
 
 
 @loops
-def test_the_loop_goes_on_while_the_node_is_silent(listener, client, backend, monkeypatch):
-    loaders = []
-    monkeypatch.setattr(driver, "load_all", lambda: loaders.append(threading.current_thread()))
-
+def test_the_loop_goes_on_while_the_node_is_silent(listener, client, backend):
     async def answer_later():
         # If the wait for the lock blocked the loop, this task would never let the node go on.
         await anyio.sleep(0.05)
@@ -74,7 +69,6 @@ def test_the_loop_goes_on_while_the_node_is_silent(listener, client, backend, mo
             assert not listener.node.keys_below(b"")
 
     anyio.run(main, backend=backend)
-    assert threading.current_thread() not in loaders
 
 
 @loops

@@ -237,10 +237,8 @@ def test_fields_work_under_method_decorator(client):
 
 
 def test_an_annotation_may_name_a_class_that_does_not_exist_yet(client):
-    # Before Python 3.14, only this import defers annotations.
-    future = "from __future__ import annotations\n" * (sys.version_info < (3, 14))
     module = {"client": client, "names": names}
-    exec(f"{future}@client.lock('a/{{number}}')\ndef merge(number, other: Later) -> Later: return names()", module)
+    exec("@client.lock('a/{number}')\ndef merge(number, other: Later) -> Later: return names()", module)
     assert module["merge"](7, None) == ["a/7"]
 
 

@@ -28,7 +28,7 @@ _ROUNDS: Final = 5
 _GROUP: Final = 8
 """The changes are split into nested transactions with at most this many entries each. Only the longest list at each
 level of nesting counts against --max-txn-ops, so even the largest plan counts as just 43 operations."""
-_Guard = Callable[[KeyChange], list[Compare]]
+type _Guard = Callable[[KeyChange], list[Compare]]
 
 
 def write_plan(client: BlockingClient, plan: Plan) -> int:

@@ -9,6 +9,7 @@ from coord.cli.command import Command, Group
 from coord.cli.flags import Flag, Parsed
 from coord.cli.global_flags import Settings
 from coord.cli.stdio import show
+from coord.client.txn import interval
 from coord.command_base.errors import CommandError, bad_arguments
 from coord.errors import InvalidArgument, Kind
 
@@ -102,8 +103,6 @@ def _revoke(line: Parsed, settings: Settings) -> None:
 
 
 def _shown(key: bytes, prefix: bool, range_end: bytes | None) -> str:
-    from coord.client.txn import interval
-
     start, end = (os.fsdecode(one) for one in interval(key, prefix, range_end))
     if not end:
         return f"key {start}"

@@ -31,7 +31,7 @@ from coord.errors import ClientClosed, CoordError, FenceLost, LockTimeout, Permi
 from coord.loops.current import weak_task
 from coord.loops.loop import Loop, Nursery
 
-TAKES_TURNS: Final = object()
+TAKES_TURNS: Final = sentinel("TAKES_TURNS")
 """The value of `Reservation.shared` for exclusive locks. Tasks of one session that want the same exclusive lock
 always queue up for it, even if they use different lock objects."""
 HELD_HERE: Final = "another task or thread of this process holds it or is waiting for it"

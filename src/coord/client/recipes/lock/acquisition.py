@@ -49,7 +49,7 @@ from coord.types import LeaseId
 if TYPE_CHECKING:
     from coord.client.sync.portal import Portal
 
-Kind = Callable[[LeaseHolder, Sequence[Contender]], HeldOnLoop]
+type Kind = Callable[[LeaseHolder, Sequence[Contender]], HeldOnLoop]
 """`HeldOnLoop` or a subclass."""
 
 

@@ -23,7 +23,7 @@ from coord.client.work_keys.catalog import declare_queue
 from coord.client.work_keys.queue_keys import HELD_OWNER, SET_ASIDE, delayed_id, timed_id
 from coord.errors import PermissionDenied
 
-Ask = Callable[[Request[Any]], Steps[Any]]
+type Ask = Callable[[Request[Any]], Steps[Any]]
 """A function that sends a request and returns its response. It is a parameter, because callers differ in how they retry
 during an outage."""
 _CLOCK_KEPT_S: Final = 30.0

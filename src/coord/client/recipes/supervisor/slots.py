@@ -45,8 +45,8 @@ _REFUSED_PAUSE_S_MAX: Final = 16.0
 a password hash, but a corrected profile should still be noticed soon."""
 _KILLED: Final = (-signal.SIGTERM, -signal.SIGINT, 128 + signal.SIGTERM, 128 + signal.SIGINT)
 
-Handler = Callable[[Any], Awaitable[object]]
-Routine = Callable[["Slot"], Awaitable[None]]
+type Handler = Callable[[Any], Awaitable[object]]
+type Routine = Callable[["Slot"], Awaitable[None]]
 _REMINDER_S: Final = 60.0
 
 

@@ -39,7 +39,7 @@ _SHOW_S: Final = 0.2
 """The progress line is updated at most this often. Nobody could read a number that changes faster."""
 
 
-OnBegin = Callable[["BlockingClient"], None]
+type OnBegin = Callable[["BlockingClient"], None]
 
 
 def fetch(

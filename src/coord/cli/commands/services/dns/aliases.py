@@ -18,7 +18,7 @@ from coord.cli.commands.services.dns.records import Records, with_alias_ips
 
 ALIASES_MAX: Final = 256
 """The most alias names that one query follows. It is limited because each one becomes a watched service."""
-_Find = Callable[[str], Awaitable[Records | Rcode]]
+type _Find = Callable[[str], Awaitable[Records | Rcode]]
 _UNKNOWN: Final = Records(is_unresolved=True)
 
 

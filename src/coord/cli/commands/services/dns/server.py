@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import socket
-import sys
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager, suppress
 from functools import partial
@@ -22,10 +21,6 @@ from coord.command_base.errors import CommandError
 CONNECTIONS_MAX: Final = 128
 IDLE_S: Final = 10.0
 QUERY_BYTES_MAX: Final = 4096
-# The socket options that reveal which local address a UDP packet was sent to. They are spelled out because Python
-# 3.11's `socket` module lacks them on some or all platforms.
-_IP_PKTINFO: Final = 26 if sys.platform == "darwin" else 8
-_IPV6_RECVPKTINFO: Final = 61 if sys.platform == "darwin" else 49
 _ANCILLARY_BYTES: Final = 64
 
 
@@ -74,9 +69,9 @@ async def serve(
 
 def _receive_destinations(udp: trio.socket.SocketType) -> None:
     if udp.family == socket.AF_INET:
-        udp.setsockopt(socket.IPPROTO_IP, _IP_PKTINFO, 1)
+        udp.setsockopt(socket.IPPROTO_IP, socket.IP_PKTINFO, 1)
     else:
-        udp.setsockopt(socket.IPPROTO_IPV6, _IPV6_RECVPKTINFO, 1)
+        udp.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_RECVPKTINFO, 1)
 
 
 async def _serve_udp(udp: trio.socket.SocketType, zone: Zone) -> None:

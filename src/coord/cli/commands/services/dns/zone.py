@@ -16,7 +16,7 @@ from dns.rdatatype import RdataType
 from coord.cli.commands.services.dns.aliases import with_aliases
 from coord.cli.commands.services.dns.records import Records, address_records, record
 
-Lookup = Callable[[bytes, bool], Awaitable[Records | Rcode]]
+type Lookup = Callable[[bytes, bool], Awaitable[Records | Rcode]]
 """A callback that returns a service's records, or the response code if it has none. Its arguments are the service's
 name, and whether the queried name is a leaf that cannot have subdomains."""
 

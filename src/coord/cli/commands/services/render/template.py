@@ -28,7 +28,7 @@ from coord.files.text_file import encoding_of
 from coord.limits import MIB
 from coord.types import KeyValue
 
-Read = Callable[[bytes, bool], Sequence[KeyValue]]
+type Read = Callable[[bytes, bool], Sequence[KeyValue]]
 """A callback that reads from the cluster. Its arguments are a key, and whether to treat that key as a prefix."""
 
 TEMPLATE_BYTES_MAX: Final = MIB
@@ -36,7 +36,7 @@ OUTPUT_BYTES_MAX: Final = 64 * MIB
 _PLAIN_ADDRESS: Final = re.compile(r"[\w.:/\[\]@%+=?~-]+")
 """Matches instance addresses that are safe to put into a configuration file. Besides line breaks, `;`, `}`, `#` and
 quotes can end a statement in some formats, and so allow injection."""
-_REQUIRED: Final = object()
+_REQUIRED: Final = sentinel("_REQUIRED")
 _DEFINED_TESTS: Final = ("defined", "undefined")
 
 

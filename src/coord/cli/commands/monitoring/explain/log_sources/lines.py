@@ -24,7 +24,7 @@ _NESTING_MAX: Final = 16
 _COLOR: Final = re.compile(r"\x1b\[[0-9;]*+[A-Za-z]")
 _CRI: Final = re.compile(r"\d{4}-\S++ std(?:err|out) ([PF]) ")
 
-Feed = Callable[[Mapping[str, Any]], bool]
+type Feed = Callable[[Mapping[str, Any]], bool]
 """Takes a JSON object, and returns True if it is an event of coord."""
 
 

@@ -33,7 +33,7 @@ _PAGES_MAX: Final = 64
 never end if the node logged faster than this command reads."""
 _READ_LOGS: Final = "read the logs instead: journalctl -u coord | coord explain -"
 
-Connect = Callable[[Sequence[str]], AbstractAsyncContextManager[Client]]
+type Connect = Callable[[Sequence[str]], AbstractAsyncContextManager[Client]]
 
 
 @define

@@ -1,11 +1,10 @@
-"""What a link does without `websockets` is what that library does. It is loaded in time for the rest."""
+"""What a link does without `websockets` is what that library does."""
 
 from __future__ import annotations
 
 import os
 import socket
 import sys
-from collections.abc import Iterator
 
 import pytest
 import trio
@@ -13,12 +12,9 @@ from websockets import speedups, utils
 from websockets.protocol import Protocol, Side
 from websockets.server import ServerProtocol
 
-import coord
-from coord.errors import CoordError
-from coord.transport.websocket import library
+from coord.transport.websocket import masking
 from coord.transport.websocket.dial import _handshake, is_accepted
 from coord.transport.websocket.frames import close_frame
-from coord.transport.websocket.link import WebSocketLink
 from tests.transport.helpers import run
 
 KEY = b"a2V5IG9mIDE2IGJ5dGVzLg=="
@@ -29,15 +25,12 @@ ANSWER = (
 
 
 @pytest.fixture(autouse=True)
-def not_loaded(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
-    monkeypatch.setattr(library, "apply_mask", library._apply_mask_at_first)
-    library.load.cache_clear()
-    yield
-    library.load.cache_clear()
+def not_loaded(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(masking, "apply_mask", masking._apply_mask_at_first)
 
 
 def is_loaded() -> bool:
-    return library.apply_mask is speedups.apply_mask
+    return masking.apply_mask is speedups.apply_mask
 
 
 @pytest.mark.parametrize("size", [0, 1, 3, 4, 5, 126, 16_384, 16_385])
@@ -49,52 +42,14 @@ def test_only_short_messages_are_masked_without_the_library(
         monkeypatch.delitem(sys.modules, "websockets")
     mask = os.urandom(4)
     message = (mask + os.urandom(size))[:size]  # so the result begins with zeros
-    assert library.apply_mask(message, mask) == utils.apply_mask(message, mask)
+    assert masking.apply_mask(message, mask) == utils.apply_mask(message, mask)
     assert is_loaded() is (is_imported or size > 16_384)
 
 
 def test_a_platform_without_a_wheel_masks_in_python(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "websockets.speedups", None)
-    library.load()
-    assert library.apply_mask is utils.apply_mask
-
-
-def test_the_code_for_control_frames_is_loaded_too(monkeypatch: pytest.MonkeyPatch) -> None:
-    names = []
-    monkeypatch.setattr(library, "import_module", lambda name: names.append(name) or speedups)
-    library.load()
-    assert "websockets.protocol" in names
-
-
-def test_the_async_client_loads_it_at_once() -> None:
-    coord.connect("127.0.0.1:1")
-    assert is_loaded()
-
-
-@pytest.mark.parametrize("is_command", [False, True])
-def test_the_blocking_client_of_a_program_loads_it_before_its_thread(is_command: bool) -> None:
-    with socket.socket() as unused:
-        unused.bind(("127.0.0.1", 0))
-        with coord.connect_sync(f"127.0.0.1:{unused.getsockname()[1]}", timeout=0.001) as client:
-            client._driver.is_command = is_command
-            with pytest.raises(CoordError):
-                client.get("a")
-    assert is_loaded() is not is_command
-
-
-def test_a_link_that_lasts_loads_it() -> None:
-    async def main() -> None:
-        ours, theirs = socket.socketpair()
-        ours.setblocking(False)
-        with theirs:
-            link = WebSocketLink(ours, is_client=True, subprotocol="")
-            link.on_tick(4)
-            assert not is_loaded()
-            link.on_tick(5)
-            assert is_loaded()
-            link.abort()
-
-    run(main)
+    assert masking.apply_mask(b"ab", b"aaaa") == b"\0\3"
+    assert masking.apply_mask is utils.apply_mask
 
 
 @pytest.mark.parametrize("reader", Side)

@@ -1,0 +1,74 @@
+"""Lets a short command import only the code that it runs, and makes one that goes on running import the rest.
+
+A late import fails once the process has run out of files, and mixes two releases once pip has replaced them. The code
+that is still missing then is mostly what handles trouble, such as a lost lock. `catch_up` cannot find an import inside
+a function, so import whatever a process may first need after its start at the top of a module. Use `lazy` there if
+programs should not load it either.
+"""
+
+from __future__ import annotations
+
+import _thread
+import sys
+import time
+from types import LazyImportType
+from typing import Final
+
+_CHECK_S: Final = 0.25
+_IDLE_CPU_S: Final = 0.005
+"""A process that uses less CPU time than this between two checks is waiting. The time since its start would not do as
+a sign, because a busy machine would make every command catch up."""
+_CHECKS_MAX: Final = 80
+"""A process that never waits catches up after this many checks."""
+_DEFERRING_PACKAGES: Final = {*sys.stdlib_module_names, "coord", "click", "attr", "attrs"}
+"""These are what each command loads. Other libraries import as usual, because they may rely on side effects of that."""
+_PUBLIC_PACKAGES: Final = "coord", "coord.testing"
+"""Their lazy names are the whole public API, which commands and nodes do not need."""
+_lock: Final = _thread.allocate_lock()
+_is_command = False
+
+
+def defer_imports() -> None:
+    """Make imports lazy, until the process begins to wait or calls `catch_up`."""
+    global _is_command  # noqa: PLW0603
+    _is_command = True
+    sys.set_lazy_imports("all")
+    sys.set_lazy_imports_filter(lambda importer, *_: importer.partition(".")[0] in _DEFERRING_PACKAGES)
+    try:
+        _thread.start_new_thread(_catch_up_when_idle, ())
+    except RuntimeError:  # the limit on threads is reached
+        catch_up()
+
+
+def _catch_up_when_idle() -> None:
+    for _ in range(_CHECKS_MAX):
+        before = time.process_time()
+        time.sleep(_CHECK_S)
+        if sys.get_lazy_imports() == "normal":
+            return
+        if time.process_time() - before < _IDLE_CPU_S:
+            break
+    catch_up()
+
+
+def catch_up() -> None:
+    """Make imports ordinary again, and run the deferred ones. Without `defer_imports`, this does nothing."""
+    if _is_command:
+        with _lock:
+            sys.set_lazy_imports("normal")
+            sys.set_lazy_imports_filter(None)
+            _import_lazy_names()
+
+
+def _import_lazy_names() -> None:
+    """Run the lazy imports of all loaded modules, and of the modules that those bring."""
+    seen = set(_PUBLIC_PACKAGES)
+    while names := sys.modules.copy().keys() - seen:
+        seen |= names
+        for module in map(sys.modules.get, sorted(names)):
+            for name, value in list(getattr(module, "__dict__", {}).items()):
+                if type(value) is LazyImportType:
+                    try:
+                        getattr(module, name)
+                    except Exception:
+                        continue  # A library may be missing. The name stays lazy, so its first use reports that.
