@@ -1,7 +1,9 @@
-"""Builds the images with buildah, without a network. Debian with its Python 3.13 stands in for python:3.13-slim."""
+"""Builds the images with buildah, without a network. Debian with conda-forge's Python stands in for the base image."""
 
 from __future__ import annotations
 
+import platform
+import re
 import shlex
 import sys
 import tomllib
@@ -16,18 +18,24 @@ from .shell import BUILD, ROOT, RUN, attempt, sh
 IMAGE = "localhost/coord:checkout"
 NEXT_IMAGE = "localhost/coord:next"
 """The same code, which names another version."""
-_BASE_IMAGE = "docker.io/library/python:3.13-slim"
+_VERSION = (ROOT / ".python-version").read_text().strip()
+_BASE_IMAGE = f"docker.io/library/python:{_VERSION}-slim"
+_GLIBC_MINOR = 41
+"""That of Debian 13."""
 _BASE = BUILD / "base"
 _WHEELS = BUILD / "wheels"
 _NEXT = f"""FROM {IMAGE}
 USER 0
-RUN echo '__version__ += "+next"' >> /opt/coord/lib/python3.13/site-packages/coord/_version.py
+RUN echo '__version__ += "+next"' >> /opt/coord/lib/python{_VERSION}/site-packages/coord/_version.py
 USER 10001:10001
 """
 
 
 def download() -> None:
-    bootstrap(_BASE, "python3,python3-pip,python3-venv,tzdata,netbase")
+    bootstrap(_BASE, "tzdata,netbase")
+    if not (_BASE / "opt/python/bin/pip").exists():
+        flags = f"--override-channels --channel=conda-forge --prefix={_BASE}/opt/python --relocate-prefix=/opt/python"
+        sh(f"{DOWNLOAD} micromamba create --yes --no-pyc {flags} python={_VERSION} pip")
     wanted = set()
     for text in (
         (ROOT / "pyproject.toml").read_text(),
@@ -40,7 +48,10 @@ def download() -> None:
     words = shlex.join(sorted(wanted))
     done = _WHEELS / "requirements"
     if not done.exists() or done.read_text() != words:
-        flags = f"--only-binary=:all: --python-version=3.13 --dest={_WHEELS}"
+        # Without these, pip would choose the wheels for this machine's glibc, which may be too old for orjson's.
+        tags = "manylinux2014", *(f"manylinux_2_{minor}" for minor in range(17, _GLIBC_MINOR + 1))
+        platforms = " ".join(f"--platform={tag}_{platform.machine()}" for tag in tags)
+        flags = f"--only-binary=:all: --python-version={_VERSION} {platforms} --dest={_WHEELS}"
         sh(f"{DOWNLOAD} {sys.executable} -m pip download {flags} {words}")
         done.write_text(words)
 
@@ -60,7 +71,7 @@ def build() -> None:
         sh(f"""printf '[global]\\nno-index = true\\nfind-links = /wheels\\n' > {_BASE}/etc/pip.conf
             new=$(buildah from scratch)
             tar -C {_BASE} {left_out} -c . | tar -C $(buildah mount $new) -x
-            buildah config --env PATH=/usr/local/bin:/usr/sbin:/usr/bin $new
+            buildah config --env PATH=/opt/python/bin:/usr/sbin:/usr/bin $new
             buildah commit --rm $new {_BASE_IMAGE}""")
     _build(IMAGE, ROOT / "configs/Containerfile", ROOT)
     (RUN / "next").mkdir(exist_ok=True)
@@ -74,7 +85,10 @@ def build_old(commit: str) -> tuple[str, Path]:
     source = RUN / commit
     sh(f"mkdir -p {source}; git archive {commit} | tar -C {source} -x")
     if not exists(image):
-        _build(image, source / "configs/Containerfile", source)
+        # There is only one stand-in for the base image, and earlier releases run on today's Python too.
+        file = source / "configs/Containerfile"
+        file.write_text(re.sub(r"(?m)^FROM python:\S+", f"FROM {_BASE_IMAGE}", file.read_text()))
+        _build(image, file, source)
     return image, source
 
 
