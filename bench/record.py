@@ -22,8 +22,8 @@ from harness.rows import ROWS
 RESULTS: Final = sides.BENCH / "results.json"
 _ALONE: Final = [row.name for row in ROWS if row.clients == 1 and row.unit == "/s"]
 _OTHERS: Final = [row.name for row in ROWS if row.name not in _ALONE]
-_EARLIER: Final = "ad2dce4f"
-"""The commit of the previous release, 1.0."""
+_EARLIER: Final = "4a0dd4fe"
+"""The commit of the previous release, 2.0."""
 COMMANDS: Final = {
     "side_by_side": f"side_by_side.py --rows {','.join(_OTHERS)} --seconds 0.7 --pairs 5 --earlier {_EARLIER} "
     "--no-context",
