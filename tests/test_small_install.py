@@ -152,7 +152,7 @@ def test_with_pip_the_clients_and_pytest_work(wheel: Path, profile: dict[str, st
 @pytest.mark.nightly
 def test_with_uv_the_clients_work(wheel: Path, profile: dict[str, str], tmp_path: Path) -> None:
     download(*PIP, "install", "--target", "tools", "uv", cwd=tmp_path)
-    project = '[project]\nname = "program"\nversion = "1"\nrequires-python = ">=3.11"\n'
+    project = '[project]\nname = "program"\nversion = "1"\nrequires-python = ">=3.15"\n'
     (tmp_path / "pyproject.toml").write_text(project + BLOCKS["toml"])
     download(tmp_path / "tools/bin/uv", "add", "--no-cache", "--python", sys.executable, wheel, cwd=tmp_path)
     assert installed(tmp_path / ".venv") == {"coord", *THREE}

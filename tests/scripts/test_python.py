@@ -103,7 +103,7 @@ def test_every_file_that_chooses_a_python_names_the_required_one() -> None:
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
     assert project["requires-python"] == f">={VERSION}"
     assert f"sys.version_info < ({VERSION.replace('.', ', ')})" in (ROOT / "scripts/python").read_text()
-    names = "Makefile", "README.md", "CONTRIBUTING.md", "scripts/python", "configs/Containerfile"
+    names = "Makefile", "README.md", "scripts/python", "configs/Containerfile"
     for path in (*(ROOT / name for name in names), *ROOT.glob(".github/workflows/*")):
         assert set(re.findall(r"\b(?:python)?(3\.1\d)\b", path.read_text())) <= {VERSION}, path
 

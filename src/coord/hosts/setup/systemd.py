@@ -23,6 +23,12 @@ _UNIT_PLACES: Final = ("etc", "run", "usr/local/lib", "usr/lib", "lib")
 _USER: Final = "coord"
 _HIDDEN: Final = ("/home", "/root", "/tmp", "/var/tmp", "/run/user")
 """Directories that the service cannot see, because of the sandbox settings in its systemd unit."""
+_VISIBLE_INSTALLATION: Final = (
+    "With uv, run 'export UV_PYTHON_INSTALL_DIR=/opt/coord-python', "
+    "'uv python install --no-bin --compile-bytecode 3.15' and 'uv venv --seed --python 3.15 /opt/coord'. "
+    "Then install coord's wheel with /opt/coord/bin/pip, and use /opt/coord/bin/coord"
+)
+"""By default, uv keeps its Pythons and tools in the home directory."""
 
 
 @frozen
@@ -45,6 +51,8 @@ class Systemd:
         for path in (Path(sys.prefix), Path(sys.executable), Path(__file__), *places):
             if any(path.resolve().is_relative_to(one) for one in _HIDDEN):
                 hint = f"keep coord, its Python and its data outside {', '.join(_HIDDEN)}"
+                if path not in places:
+                    hint += f". {_VISIBLE_INSTALLATION}"
                 raise CommandError(
                     f"the systemd service would not be able to access {path.resolve()}, because its sandbox hides "
                     "that path",
