@@ -181,6 +181,13 @@ def test_the_systemd_unit_runs_serve_with_valid_flags() -> None:
     assert int(service()["TimeoutStopSec"]) > 10, "a node may take 10 s to end"
 
 
+def test_each_unit_that_runs_coord_turns_the_jit_off() -> None:
+    units = [path.read_text(encoding="utf-8") for path in ROOT.glob("configs/*.service")]
+    sections = [unit.partition("\n[Service]\n")[2].partition("\n[")[0] for unit in units if "bin/coord " in unit]
+    assert len(sections) >= 4
+    assert all("Environment=PYTHON_JIT=0" in section.splitlines() for section in sections)
+
+
 def test_the_systemd_unit_restarts_without_limit() -> None:
     unit = configparser.ConfigParser(strict=False, interpolation=None)
     unit.read(ROOT / "configs" / "coord.service")
