@@ -2,25 +2,20 @@
 
 from __future__ import annotations
 
+import json
 import os
-import shlex
+import platform
 import shutil
 import subprocess
-import sys
 import time
 from email.utils import formatdate
-from importlib.metadata import distributions
 from pathlib import Path
 from typing import Final
 
-from packaging.requirements import Requirement
+from scripts.needs import DOWNLOAD, MICROMAMBA_CREATE, ROOT
 
-from scripts.needs import DOWNLOAD, ROOT, SYSTEM_PYTHON
-
-_ABOUT_SYSTEM: Final = (
-    f"{SYSTEM_PYTHON} -c 'import platform; print(platform.python_version())' && . /etc/os-release && "
-    'echo "$ID${VERSION_ID:-$VERSION_CODENAME}"'
-)
+_CARRIED: Final = frozenset({"python", "openssl", "bzip2", "libffi", "liblzma", "libmpdec", "libzlib"})
+"""The packages of conda-forge that coord needs. Their CAs and time zones are left out, because the host's apply."""
 
 
 def maintainer() -> str:
@@ -28,42 +23,41 @@ def maintainer() -> str:
     return f"{os.environ.get('DEBFULLNAME') or 'Local build'} <{os.environ.get('DEBEMAIL', '')}>"
 
 
-def needed_only_by(python: str, wheels: Path) -> set[str]:
-    """Return what the wheels in a directory require on that version of Python, but not on the one that runs."""
-    target = {"python_full_version": python, "python_version": python.rpartition(".")[0]}
-    found = set()
-    for one in distributions(path=[str(wheel) for wheel in wheels.glob("*.whl")]):
-        for needed in map(Requirement, one.requires or ()):
-            if needed.marker and needed.marker.evaluate(target) and not needed.marker.evaluate():
-                needed.marker = None
-                found.add(str(needed))
-    return found
+def keep_only_carried(prefix: Path) -> None:
+    """Remove all other packages from a conda environment, and add the licenses of those that stay."""
+    for file in prefix.glob("conda-meta/*.json"):
+        record = json.loads(file.read_bytes())
+        if record["name"] in _CARRIED:
+            licenses = Path(record["link"]["source"], "info/licenses")
+            shutil.copytree(licenses, prefix / "licenses" / f"{record['name']}-{record['version']}")
+        else:
+            for name in record["files"]:
+                (prefix / name).unlink(missing_ok=True)
 
 
-def _download(wanted: set[str], python: str, wheels: Path) -> None:
-    """Download with the pip of this system, because another root has no settings for the network.
+def _install(wheel: Path, prefix: Path) -> None:
+    """Install Python, coord and its libraries into a new directory."""
+    version = (ROOT / ".python-version").read_text(encoding="utf-8").strip()
+    # micromamba writes the second prefix into OpenSSL, which then takes the host's CAs and settings from /usr/lib/ssl,
+    # as Debian's does. SSL_CERT_FILE would also give it the CAs, but the commands that coord starts would inherit that.
+    places = f"--prefix={prefix}", "--relocate-prefix=/usr/lib"
+    subprocess.run([DOWNLOAD, *MICROMAMBA_CREATE, "--no-pyc", *places, f"python={version}", "pip"], check=True)
+    # This keeps out the libraries in a user's home directory, which would come before the package's.
+    (prefix / "pyvenv.cfg").write_text("include-system-site-packages = false\n", encoding="utf-8")
+    pip = prefix / "bin/python", "-I", "-m", "pip", "--quiet", "--disable-pip-version-check"
+    flags = "--no-compile", "--no-warn-script-location", "--root-user-action=ignore"
+    subprocess.run([DOWNLOAD, *pip, "install", *flags, f"{wheel}[bucket,dns,render]"], check=True)
+    keep_only_carried(prefix)
 
-    Despite `--python-version`, pip decides by its own Python which conditional requirements apply. So ask for the rest.
-    """
-    pip = sys.executable, "-m", "pip", "download", "--quiet", "--disable-pip-version-check", "--only-binary=:all:"
-    subprocess.run([DOWNLOAD, *pip, f"--python-version={python}", f"--dest={wheels}", *sorted(wanted)], check=True)
-    if more := needed_only_by(python, wheels) - wanted:
-        _download(wanted | more, python, wheels)
 
-
-def build(wheel: Path, work: Path, *, is_trial: bool, root: Path = Path("/")) -> Path:
-    """Return the package for the system at `root`. `work` is a new directory below that, and gets the package."""
-    enter = [] if root == Path("/") else ["chroot", str(root)]
-
-    def run(script: str) -> str:
-        # With the PATH of the caller, tools of a conda environment could come before the system's.
-        command = [*enter, "/usr/bin/env", "-i", "PATH=/usr/sbin:/usr/bin", "LC_ALL=C.UTF-8", "sh", "-ec", script]
-        return subprocess.run(command, stdout=subprocess.PIPE, text=True, check=True).stdout
-
-    python, system = run(_ABOUT_SYSTEM).split()
+def build(wheel: Path, work: Path, *, is_trial: bool) -> Path:
+    """Return the package for this system and later ones. `work` is a new directory, and gets the package."""
+    system = platform.freedesktop_os_release()
     # `~` sorts before all else, so apt takes the release for an upgrade of each trial.
     trial = time.strftime("~trial%Y%m%d%H%M%S", time.gmtime()) * is_trial
-    version = f"{wheel.name.split('-')[1]}{trial}+{system}"
+    version = (
+        f"{wheel.name.split('-')[1]}{trial}+{system['ID']}{system.get('VERSION_ID') or system['VERSION_CODENAME']}"
+    )
 
     debian = shutil.copytree(ROOT / "debian", work / "debian")
     control = (debian / "control").read_text(encoding="utf-8")
@@ -73,7 +67,9 @@ def build(wheel: Path, work: Path, *, is_trial: bool, root: Path = Path("/")) ->
         encoding="utf-8",
     )
     (debian / "docs").write_text(f"{Path(shutil.copy(ROOT / 'CHANGELOG.md', work)).name}\n")
-    _download({f"{wheel}[bucket,dns,render]", "pip"}, python, work / "wheels")
-    run(f"cd {shlex.quote(str('/' / work.relative_to(root)))}; umask 022; debian/rules binary")
+    _install(wheel, work / "python")
+    # With the PATH of the caller, tools of a conda environment could come before the system's.
+    environ = {"PATH": "/usr/sbin:/usr/bin", "LC_ALL": "C.UTF-8"}
+    subprocess.run(["debian/rules", "binary"], cwd=work, env=environ, umask=0o22, stdout=subprocess.DEVNULL, check=True)
     (package,) = work.glob("*.deb")
     return package

@@ -14,6 +14,7 @@ DOWNLOAD: Final = str(ROOT / "scripts" / "download")
 CONDA_PREFIXES: Final = ROOT / "build" / "conda"
 PROTO_FILES: Final = "/usr/include/google/protobuf/empty.proto"
 SYSTEM_PYTHON: Final = "/usr/bin/python3"
+MICROMAMBA_CREATE: Final = "micromamba", "create", "--quiet", "--yes", "--override-channels", "--channel=conda-forge"
 
 DEBIAN: Final = {
     "buildah": "buildah",
@@ -53,7 +54,7 @@ DEBIAN: Final = {
     "unbound": "unbound",
     "unshare": "util-linux",
     PROTO_FILES: "libprotobuf-dev",
-    SYSTEM_PYTHON: "python3",
+    SYSTEM_PYTHON: "python3",  # the Debian package of 2.0 runs on it
 }
 """The packages for each program or file."""
 CONDA: Final = {
@@ -100,8 +101,8 @@ def install(needs: Collection[str]) -> None:
         _install_from_debian(packages)
     for need in missing:
         if need in CONDA and not find(need):
-            create = "micromamba", "create", "--quiet", "--yes", "--override-channels", "--channel=conda-forge"
-            _download("micromamba", [CONDA[need]], (*create, f"--prefix={CONDA_PREFIXES / need}", CONDA[need]))
+            create = *MICROMAMBA_CREATE, f"--prefix={CONDA_PREFIXES / need}", CONDA[need]
+            _download("micromamba", [CONDA[need]], create)
     if missing := [need for need in missing if not find(need)]:
         raise Missing(f"needs {', '.join(missing)}: put each on the PATH, or install {_installers(missing)}")
 

@@ -23,6 +23,9 @@ from scripts.needs import DOWNLOAD, ROOT
 
 DIST: Final = ROOT / "dist"
 _TIMEOUT_S: Final = 60
+_PACKAGE_MIB_MAX: Final = 130
+_OF_EACH_HOST: Final = frozenset({"ca-certificates", "libc6", "libgcc-s1", "tzdata"})
+"""All that the Debian package may depend on: no Python, no compiler, and no library that only some systems have."""
 _FETCH_PAGE: Final = "import sys, urllib.request as r; r.build_opener(r.ProxyHandler({})).open(sys.argv[1]).close()"
 
 
@@ -43,7 +46,7 @@ def first_steps(readme: str) -> tuple[str, str]:
     return commands[0].replace(".venv/bin/", ""), program[1]
 
 
-def _free_port() -> int:
+def free_port() -> int:
     """Return a port for `coord dev`. The nodes' ports must lie below those that outgoing connections take."""
     for port in range(8000, 9000, 10):
         with ExitStack() as probes, suppress(OSError):
@@ -76,15 +79,19 @@ def _cluster(port: int, home: Path, environ: dict[str, str]) -> Iterator[None]:
 def try_out(prefix: Path, home: Path) -> None:
     """Follow the README with the coord at `prefix`, in an environment that knows nothing of the checkout."""
     commands, program = first_steps((ROOT / "README.md").read_text(encoding="utf-8"))
-    port = _free_port()
+    port = free_port()
     commands = re.sub(r":([12]?7379)\b", lambda found: f":{int(found[1]) - 7379 + port}", commands)
     script = f'coord --version\n{commands}python -c "$1"\npython -c "$2" http://127.0.0.1:{port}/ui\n'
+    script += "coord lock trial env >locked.env\nenv >plain.env\n"
     environ = {"PATH": f"{prefix}/bin{os.pathsep}{os.defpath}", "HOME": str(home), "PYTHONWARNINGS": "error"}
     with _cluster(port, home, environ):
         command = "sh", "-ec", script, "sh", program, _FETCH_PAGE
         said = subprocess.check_output(command, cwd=home, env=environ, text=True, timeout=_TIMEOUT_S)
     if not said.startswith(f"coord version: {__version__}\n") or "greeting\nhello\n" not in said:
         sys.exit(f"{said}\nthat is not the version {__version__}, and the README's greeting")
+    locked, plain = ({*(home / f"{name}.env").read_text(encoding="utf-8").splitlines()} for name in ("locked", "plain"))
+    if changed := [line for line in locked ^ plain if not line.startswith(("COORD_", "ETCD_", "_="))]:
+        sys.exit(f"a command under 'coord lock' does not get the caller's environment: {changed}")
 
 
 def _install(file: Path, home: Path) -> Path:
@@ -101,24 +108,39 @@ def _install(file: Path, home: Path) -> Path:
     return prefix
 
 
-def _has_debhelper() -> bool:
+def check_package(package: Path, prefix: Path) -> None:
+    """Check what only the Debian package promises, before it has run from `prefix` and could write bytecode."""
+    fields = "dpkg-deb", "--show", "--showformat=${Installed-Size} ${Depends}", package
+    installed_kib, depends = subprocess.check_output(fields, text=True).split(" ", 1)
+    installed_mib = int(installed_kib) // 1024
+    print(
+        f"== it has {package.stat().st_size >> 20} MiB, installs {installed_mib} MiB, and needs {depends}", flush=True
+    )
+    if installed_mib > _PACKAGE_MIB_MAX:
+        sys.exit(f"that is over {_PACKAGE_MIB_MAX} MiB: remove what coord does not use, in debian/rules")
+    if unexpected := {one.split()[0] for one in depends.split(",")} - _OF_EACH_HOST:
+        sys.exit(f"the package should not need {', '.join(sorted(unexpected))}")
+    subprocess.run([prefix / "bin/python", "-BP", ROOT / "scripts/check_packaged_python.py"], env={}, check=True)
+
+
+def _can_build_package() -> bool:
     """Return False on a system that has no Debian packages."""
-    if shutil.which("dh"):
+    if shutil.which("dh") and shutil.which("micromamba"):
         return True
     if Path("/etc/debian_version").exists() or os.environ.get("SKIPS_FAIL"):
-        sys.exit("the Debian package needs debhelper: apt-get install debhelper python3")
+        sys.exit("the Debian package needs debhelper and micromamba: docs/install.md has the steps")
     print("== no Debian package: this system is not Debian or Ubuntu", flush=True)
     return False
 
 
 def release(work: Path, *, is_trial: bool) -> None:
     """Build and try all files. `dist/` gets them only if all work."""
-    has_debhelper = _has_debhelper()
+    has_package = _can_build_package()
     shutil.rmtree(DIST, ignore_errors=True)
     made = work / "dist"
     print("== building the sdist, and the wheel from it", flush=True)
     subprocess.run([DOWNLOAD, sys.executable, "-m", "build", "--quiet", "--outdir", made, ROOT], check=True)
-    if has_debhelper:
+    if has_package:
         print(f"== building the Debian package, with the maintainer {debian_package.maintainer()}", flush=True)
         (wheel,) = made.glob("*.whl")
         shutil.move(debian_package.build(wheel, work / "debian", is_trial=is_trial), made)
@@ -126,7 +148,10 @@ def release(work: Path, *, is_trial: bool) -> None:
         print(f"== following the README with {file.name}", flush=True)
         home = work / str(number)
         home.mkdir()
-        try_out(_install(file, home), home)
+        prefix = _install(file, home)
+        if file.suffix == ".deb":
+            check_package(file, prefix)
+        try_out(prefix, home)
     shutil.move(made, DIST)
     print(f"== {DIST} has {'a trial, which is not for publishing' if is_trial else f'coord {__version__}'}")
 

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
+import json
 import os
 import subprocess
 import sys
-import zipfile
 from pathlib import Path
 
 import pytest
@@ -126,10 +126,33 @@ def test_init_and_leave_use_the_unit_and_the_path_of_the_package(
     assert calls == ["stop", "reset-failed", "disable", "daemon-reload"]
 
 
-def test_the_package_gets_what_a_library_requires_only_on_the_python_of_its_system(tmp_path: Path) -> None:
-    requires = ["always", 'old>=2; python_version < "3.9"', 'new; python_version >= "3.9"', 'more; extra == "more"']
-    with zipfile.ZipFile(tmp_path / "library-1-py3-none-any.whl", "w") as wheel:
-        lines = ["Name: library", "Version: 1", *(f"Requires-Dist: {one}" for one in requires)]
-        wheel.writestr("library-1.dist-info/METADATA", "\n".join(lines))
-    assert debian_package.needed_only_by("3.8.2", tmp_path) == {"old>=2"}
-    assert not debian_package.needed_only_by("3.9.2", tmp_path)
+def test_the_package_carries_python_with_its_license_but_neither_pip_nor_cas(tmp_path: Path) -> None:
+    prefix = tmp_path / "python"
+    (prefix / "conda-meta").mkdir(parents=True)
+    for name in ("python", "pip", "ca-certificates", "tzdata"):
+        (prefix / name).touch()
+        (tmp_path / "cache" / name / "info/licenses").mkdir(parents=True)
+        (tmp_path / "cache" / name / "info/licenses/LICENSE").write_text(name)
+        record = {"name": name, "version": "1", "files": [name], "link": {"source": str(tmp_path / "cache" / name)}}
+        (prefix / f"conda-meta/{name}.json").write_text(json.dumps(record))
+    debian_package.keep_only_carried(prefix)
+    assert {path.name for path in prefix.iterdir()} == {"conda-meta", "licenses", "python"}
+    assert {path.parent.name: path.read_text() for path in prefix.glob("licenses/*/*")} == {"python-1": "python"}
+
+
+@pytest.mark.parametrize(
+    ("fields", "complaint"), [("200000 libc6", "over .* MiB"), ("1000 libc6 (>= 2.34), python3.11", "need python3.11")]
+)
+def test_a_package_is_refused_if_it_is_large_or_needs_more_of_a_host(
+    fields: str, complaint: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(subprocess, "check_output", lambda *_, **__: fields)
+    with pytest.raises(SystemExit, match=complaint):
+        release.check_package(tmp_path, tmp_path)
+
+
+def test_a_build_on_debian_says_what_it_lacks(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    monkeypatch.setenv("SKIPS_FAIL", "1")
+    monkeypatch.setattr(release.shutil, "which", lambda name: name == "dh")
+    with pytest.raises(SystemExit, match="micromamba"):
+        release.release(tmp_path, is_trial=True)

@@ -17,12 +17,12 @@ from scripts.needs import DOWNLOAD
 ROOT = Path(__file__).parents[2]
 BUILD = ROOT / "build" / "systemd"
 DEBIAN = BUILD / "host"
-_BUILDER = BUILD / "builder"
-"""They are kept from run to run. Remove them to get new packages. A host has neither pip nor the tools of a build."""
+"""It is kept from run to run. Remove it to get new packages. A host has no Python, and no tools of a build."""
 DISKS = BUILD / "root.img", BUILD / "hosts.img"
 _SUITE = "trixie"
+"""The package is built on the system that runs the test, which therefore must not be newer than this."""
 _PACKAGES = (
-    "systemd,systemd-sysv,systemd-container,dbus,iproute2,kmod,jq,curl,python3,tzdata,linux-image-cloud-amd64,"
+    "systemd,systemd-sysv,systemd-container,dbus,iproute2,kmod,jq,curl,tzdata,linux-image-cloud-amd64,"
     "ca-certificates,nginx,ldnsutils"
 )
 _MASKED = (
@@ -49,10 +49,20 @@ def run(*command: str | Path) -> str:
     return done.stdout
 
 
-def build() -> None:
+def build_package() -> Path:
+    work = BUILD / "work"
+    shutil.rmtree(work, ignore_errors=True)
+    run(DOWNLOAD, sys.executable, "-m", "build", "--quiet", "--wheel", "--outdir", work, ROOT)
+    (wheel,) = work.iterdir()
+    return debian_package.build(wheel, work / "package", is_trial=True)
+
+
+def build(package: Path) -> None:
     bootstrap(DEBIAN, _PACKAGES)
-    bootstrap(_BUILDER, "debhelper,python3")
-    _install_coord()
+    shutil.copy(package, DEBIAN / "coord.deb")
+    _inside(_MAKE_NEXT)
+    # Each host would take minutes for this under emulation. One step does it there.
+    _inside("dpkg --purge coord; apt-get install --yes /coord.deb")
     for unit in _MASKED:
         _inside(f"ln -sf /dev/null /etc/systemd/system/{unit}")
     _inside("systemctl disable nginx")
@@ -87,17 +97,6 @@ def bootstrap(root: Path, packages: str) -> None:
     partial.mkdir(parents=True)
     run(DOWNLOAD, "debootstrap", "--variant=minbase", f"--include={packages}", _SUITE, partial, mirrors[0])
     partial.rename(root)
-
-
-def _install_coord() -> None:
-    work = _BUILDER / "work"
-    shutil.rmtree(work, ignore_errors=True)
-    run(DOWNLOAD, sys.executable, "-m", "build", "--quiet", "--wheel", "--outdir", work, ROOT)
-    (wheel,) = work.iterdir()
-    shutil.copy(debian_package.build(wheel, work / "package", is_trial=True, root=_BUILDER), DEBIAN / "coord.deb")
-    _inside(_MAKE_NEXT)
-    # Each host would take minutes for this under emulation. One step does it there.
-    _inside("dpkg --purge coord; apt-get install --yes /coord.deb")
 
 
 def _inside(script: str) -> None:

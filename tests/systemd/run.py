@@ -9,11 +9,12 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from itertools import count
+from pathlib import Path
 from typing import Any
 
 from tests.docs.operations.test_runbooks import Page
 
-from . import bucket, image
+from . import bucket, image, last_release
 from .machine import Host, Machine, booted
 
 SETTINGS = "/etc/coord/coord.toml"
@@ -154,8 +155,29 @@ def dns_and_render_start(host: Host) -> None:
     host.run(start)
     host.run(start.replace("dns", "render"))
     check_services_follow(host)
+    for unit in ("coord", *SERVICE_UNITS.split()):
+        host.run(f"grep -zx PYTHON_JIT=0 /proc/$(systemctl show {unit} --value -p MainPID)/environ")
     assert host.run("stat -c %U:%a /etc/coord/dns.toml") == "root:600"
     assert host.run("stat -c %u /proc/$(systemctl show coord-dns --value -p MainPID)") != "0"
+
+
+def the_package_uses_the_cas_and_time_zones_of_the_host(host: Host) -> None:
+    """The node stands in for any server with a private CA. Python's OpenSSL and the library for buckets both ask it."""
+    url = f"https://{host.address}:7379"
+    fetch = (
+        f"/usr/lib/coord/current/bin/python -c 'import urllib.request as r; print(r.urlopen(\"{url}/livez\").status)'"
+    )
+    variables = f"AWS_ENDPOINT_URL={url} AWS_ACCESS_KEY_ID=id AWS_SECRET_ACCESS_KEY=secret"
+    ask = f"{fetch} 2>&1 || :; {variables} coord snapshot list s3://bucket/ 2>&1 || :"
+    before = host.run(ask)
+    assert "CERTIFICATE_VERIFY_FAILED" in before, before
+    assert "is not trusted" in before, before
+    host.run("cp /etc/coord/ca.crt /usr/local/share/ca-certificates; update-ca-certificates")
+    after = host.run(ask)
+    assert after.startswith("200\n"), after
+    assert "404" in after, after
+    host.run("""mkdir /usr/share/zoneinfo/Test; cp /usr/share/zoneinfo/Asia/Tokyo /usr/share/zoneinfo/Test/Zone
+        coord once zone --every 1d --timezone Test/Zone -- true""")
 
 
 def they_follow_a_new_password(host: Host) -> None:
@@ -444,10 +466,12 @@ BY_HAND = (
 )
 SERVICES = (
     dns_and_render_start,
+    the_package_uses_the_cas_and_time_zones_of_the_host,
     they_follow_a_new_password,
     they_follow_a_new_ca,
     they_outlast_a_missing_and_a_broken_profile,
 )
+FROM_LAST_RELEASE = "last_release"
 ON_ONE_HOST = {"by_hand": BY_HAND, "services": SERVICES}
 """The steps of each group build on each other."""
 BY_INIT = (
@@ -467,11 +491,11 @@ BY_INIT = (
 )
 
 
-def play(steps: Sequence[Callable[[Any], None]], hosts: Host | list[Host]) -> None:
+def play(steps: Sequence[Callable[[Any], None]], subject: Host | list[Host] | Path) -> None:
     for step in steps:
         began = time.monotonic()
         print(step.__name__.replace("_", " "), end=": ", flush=True)
-        step(hosts)
+        step(subject)
         print(f"ok ({time.monotonic() - began:.0f} s)", flush=True)
 
 
@@ -488,12 +512,22 @@ def steps_by_init(names: Sequence[str]) -> list[Callable[[Any], None]]:
 
 
 def main() -> None:
-    known = [*ON_ONE_HOST, *(step.__name__ for step in BY_INIT)]
+    known = [FROM_LAST_RELEASE, *ON_ONE_HOST, *(step.__name__ for step in BY_INIT)]
     names = sys.argv[1:] or known
     if not set(names) <= set(known):
         sys.exit(f"the steps are: {' '.join(known)}")
+    print("== building the package", flush=True)
+    package = image.build_package()
+    if FROM_LAST_RELEASE in names:
+        play([last_release.upgrade_and_go_back], package)
+    if set(names) != {FROM_LAST_RELEASE}:
+        play_in_machine(names, package)
+    print("== all passed")
+
+
+def play_in_machine(names: Sequence[str], package: Path) -> None:
     print(f"== making the image in {image.BUILD}", flush=True)
-    image.build()
+    image.build(package)
     with booted() as machine:
         print("==", machine.run("systemctl --version").splitlines()[0], flush=True)
         try:
@@ -506,7 +540,6 @@ def main() -> None:
             save_journals(machine)
             raise
     image.remove_disks()
-    print("== all passed")
 
 
 if __name__ == "__main__":
