@@ -101,10 +101,13 @@ def test_a_node_has_all_its_code_when_it_serves(tmp_path, is_tls):
     script = """
 import sys, types, trio
 from coord.cli.start import main
+from coord.system import deferred_imports
+deferred_imports._CHECK_S = 1_000
 
 def instead_of_serving(*_):
     modules = {name: vars(module) for name, module in sys.modules.items() if name.startswith("coord.")}
     assert not [(name, key) for name in modules for key, one in modules[name].items() if type(one) is types.LazyImportType]
+    assert not {"asyncio", "greenlet"} & sys.modules.keys()
     print(sys.get_lazy_imports(), "coord.hosts.certs.cluster_ca" in modules, "cryptography" in sys.modules, file=sys.stderr)
     sys.exit(0)
 

@@ -33,11 +33,17 @@ def defer_imports() -> None:
     global _is_command  # noqa: PLW0603
     _is_command = True
     sys.set_lazy_imports("all")
-    sys.set_lazy_imports_filter(lambda importer, *_: importer.partition(".")[0] in _DEFERRING_PACKAGES)
+    sys.set_lazy_imports_filter(_is_deferred)
     try:
         _thread.start_new_thread(_catch_up_when_idle, ())
     except RuntimeError:  # the limit on threads is reached
         catch_up()
+
+
+def _is_deferred(importer: str, imported: str, *_: object) -> bool:
+    package = importer.partition(".")[0]
+    # structlog needs asyncio only for its async methods. coord never calls them, so `catch_up` leaves that import out.
+    return package in _DEFERRING_PACKAGES or (package, imported) == ("structlog", "asyncio")
 
 
 def _catch_up_when_idle() -> None:
@@ -61,11 +67,11 @@ def catch_up() -> None:
 
 
 def _import_lazy_names() -> None:
-    """Run the lazy imports of all loaded modules, and of the modules that those bring."""
+    """Run the lazy imports of the loaded modules that defer, and of the modules that those bring."""
     seen = set(_PUBLIC_PACKAGES)
     while names := sys.modules.copy().keys() - seen:
         seen |= names
-        for module in map(sys.modules.get, sorted(names)):
+        for module in [sys.modules.get(one) for one in sorted(names) if one.partition(".")[0] in _DEFERRING_PACKAGES]:
             for name, value in list(getattr(module, "__dict__", {}).items()):
                 if type(value) is LazyImportType:
                     try:
