@@ -147,8 +147,8 @@ assert (sys.get_lazy_imports(), sys.get_lazy_imports_filter()) == ({mode!r}, own
 )
 def test_each_command_catches_up_and_leaves_a_missing_library_for_its_use(setup, tmp_path):
     (tmp_path / "click").mkdir()
-    (tmp_path / "click/__init__.py").write_text("lazy import absent\nlazy import other")
-    (tmp_path / "other.py").write_text("lazy import last")
+    (tmp_path / "click/__init__.py").write_text("lazy import absent\nlazy import attrs")
+    (tmp_path / "attrs.py").write_text("lazy import last")
     (tmp_path / "last.py").touch()
     script = f"""
 import _thread, click, sys, time

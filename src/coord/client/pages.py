@@ -20,7 +20,7 @@ from coord.client.requests import RangeOptions
 from coord.client.responses import RangeResponse
 from coord.client.txn import Key, interval
 from coord.errors import Compacted, CoordError, DeadlineExceeded, Kind, ResourceExhausted
-from coord.limits import RANGE_PAGE_BYTES
+from coord.limits import RANGE_PAGE_BYTES, RANGE_PAGE_KEYS_MAX
 from coord.types import KeyValue, SortOrder, SortTarget
 
 PageRequest = tuple[bytes, RangeOptions]
@@ -34,7 +34,6 @@ PAGE_BYTES: Final = RANGE_PAGE_BYTES
 The client also chooses each page's key limit to come close to this size, so that the node selects few keys in vain."""
 PAGE_KEYS_FIRST: Final = 250
 """The most keys in the first page, when their sizes are still unknown."""
-PAGE_KEYS_MAX: Final = 20_000
 _PAIR_BYTES: Final = 64
 _SHRINK_FACTOR: Final = 16
 """If a page is too large, its number of keys is divided by this."""
@@ -54,7 +53,7 @@ class Cursor:
 
     start: bytes
     options: RangeOptions
-    page: int = PAGE_KEYS_MAX
+    page: int = RANGE_PAGE_KEYS_MAX
     """The most keys per page."""
     left: int = 0
     """How many more keys are wanted; 0 means all."""
@@ -66,11 +65,11 @@ class Cursor:
     _keys: int = field(init=False)
 
     def __attrs_post_init__(self) -> None:
-        self.page = self.page if self.page > 0 else PAGE_KEYS_MAX
+        self.page = self.page if self.page > 0 else RANGE_PAGE_KEYS_MAX
         self._keys = min(self.page, PAGE_KEYS_FIRST)
 
     @classmethod
-    def of(cls, key: Key, options: RangeOptions, page: int = PAGE_KEYS_MAX) -> Self:
+    def of(cls, key: Key, options: RangeOptions, page: int = RANGE_PAGE_KEYS_MAX) -> Self:
         """Return a cursor at the start of a range. `limit` applies to all pages together; sorting is ignored."""
         kept: Any = {
             name: value

@@ -13,7 +13,6 @@ import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
-from shutil import which
 from types import TracebackType
 from typing import IO, Final, Self
 
@@ -85,7 +84,9 @@ def cannot_run(command: Sequence[str], error_number: int = 0) -> CannotRun:
 
 def check_executable(command: Sequence[str]) -> None:
     """Raise `CommandError` if there is no such command, before anything waits for the lock."""
-    if which(command[0]) is not None:
+    # `shutil.which` would load four libraries for compression, which takes 3 % of `coord lock NAME true`.
+    paths = (os.path.join(folder, command[0]) for folder in ([""] if os.sep in command[0] else os.get_exec_path()))  # noqa: PTH118
+    if any(os.access(path, os.X_OK) and not os.path.isdir(path) for path in paths):  # noqa: PTH112
         return
     if os.sep not in command[0]:
         raise cannot_run(command)
