@@ -40,8 +40,8 @@ def defer_imports() -> None:
         catch_up()
 
 
-def _is_deferred(importer: str, imported: str, *_: object) -> bool:
-    package = importer.partition(".")[0]
+def _is_deferred(importer: str | None, imported: str, *_: object) -> bool:
+    package = (importer or "").partition(".")[0]
     # structlog needs asyncio only for its async methods. coord never calls them, so `catch_up` leaves that import out.
     return package in _DEFERRING_PACKAGES or (package, imported) == ("structlog", "asyncio")
 
