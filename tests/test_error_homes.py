@@ -15,7 +15,8 @@ from coord import errors
 from tests.public_names import LINES
 
 SOURCE = Path(errors.__file__).parent
-OF_RELEASE_1 = {name for line in LINES if line[0] == "coord.errors" for name in line[1:]}
+OF_RELEASE_1 = next(set(line[1:]) for line in LINES if line[0] == "coord.errors")
+"""Each later release has a line of its own."""
 OF_COMMANDS = {"cli", "command_base", "copying", "declared_users", "hosts"}
 """These packages run only in the `coord` command, which turns their errors into a message and an exit status."""
 INTERNAL = {

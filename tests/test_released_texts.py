@@ -28,6 +28,7 @@ KINDS = {
     "DUPLICATE_KEY": "duplicate key given in txn request",
     "TOO_MANY_OPS": "too many operations in txn request",
     "REQUEST_TOO_LARGE": "request is too large",
+    "TXN_SCANS_TOO_MUCH": "transaction scans too many keys",
     "COMPACTED": "required revision has been compacted",
     "FUTURE_REVISION": "required revision is a future revision",
     "LEASE_NOT_FOUND": "requested lease not found",

@@ -1,4 +1,4 @@
-"""`make old-manuals`: runs the example programs of the manual of 1.0 on today's code.
+"""`make old-manuals`: runs the example programs of the last release's manual on today's code.
 
 The manual comes from the history with the tests of its examples, because those know what the programs need and print.
 The helpers of those tests are today's, because they import coord's internal modules.
@@ -66,7 +66,7 @@ def main() -> None:
         runs = ["pytest", "-q", "-m", "not nightly", *TESTS], ["tests.frameworks.run"]
         statuses = [subprocess.call([sys.executable, "-m", *words], cwd=directory) for words in runs]
     if any(statuses):
-        sys.exit("examples of the manual of 1.0 have failed")
+        sys.exit("examples of the last release's manual have failed")
 
 
 if __name__ == "__main__":

@@ -10,7 +10,7 @@ import pytest
 from tests.integration.cluster import NodeProcess
 from tests.integration.processes import ProcessCluster
 from tests.integration.recorded import keep_run
-from tests.integration.releases import EACH_EARLIER, EARLIER, LAST, Release, unpack
+from tests.integration.releases import EACH_EARLIER, EARLIER, ELEVENTH, LAST, Release, unpack
 
 
 @pytest.fixture
@@ -85,6 +85,12 @@ def cluster(make_cluster: MakeCluster) -> ProcessCluster:
 def earlier(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Release:
     """Each earlier release, to make data with."""
     return unpack(EARLIER[request.param], tmp_path_factory.mktemp("earlier"))
+
+
+@pytest.fixture(scope="session")
+def lowering(tmp_path_factory: pytest.TempPathFactory) -> Release:
+    """Release 1.0, the newest that can give a cluster a version below 7."""
+    return unpack(ELEVENTH, tmp_path_factory.mktemp("lowering"))
 
 
 @pytest.fixture(scope="session")

@@ -37,8 +37,10 @@ NINTH: Final = "3b8fa8f130c1af285f58a05dfaae6552e2f4dafe"
 """Release 0.9.0."""
 TENTH: Final = "3fd13b8c5ff0e9ffb1c4e47664be0dc7487b940c"
 """Release 0.10.0."""
-LAST: Final = "ad2dce4f64d2cd2e314adb4a65987eec1a619b66"
+ELEVENTH: Final = "ad2dce4f64d2cd2e314adb4a65987eec1a619b66"
 """Release 1.0.0."""
+LAST: Final = "4a0dd4fe1b1eacc9525e034cac6af794efc045b6"
+"""Release 2.0.0."""
 EARLIER: Final = {
     "0.1": FIRST,
     "0.2": SECOND,
@@ -50,7 +52,8 @@ EARLIER: Final = {
     "0.8": EIGHTH,
     "0.9": NINTH,
     "0.10": TENTH,
-    "1.0": LAST,
+    "1.0": ELEVENTH,
+    "2.0": LAST,
 }
 EACH_EARLIER: Final = [pytest.param(name, marks=[] if name == "0.6" else pytest.mark.nightly) for name in EARLIER]
 """The names, as parameters of a test. CI takes only 0.6, whose log can have puts that later cluster versions refuse."""
@@ -61,14 +64,15 @@ _REPOSITORY: Final = Path(__file__).parents[2]
 
 @frozen
 class Release:
-    """The release that a process runs. `wrapper` holds the words before its command."""
+    """The release that a process runs. `wrapper` holds the words before its command. Nodes ignore `python`."""
 
     name: str
     wrapper: tuple[str, ...] = ()
+    python: str = sys.executable
 
     def run(self, *words: object) -> str:
         """Run Python with this release, check that it succeeds, and return its output."""
-        command = [*self.wrapper, sys.executable, *map(str, words)]
+        command = [*self.wrapper, self.python, *map(str, words)]
         return subprocess.check_output(command, text=True, timeout=_PROGRAM_TIMEOUT_S)
 
     def command(self, *words: object) -> str:
@@ -94,7 +98,7 @@ class Release:
                 process.kill()
 
     def _program(self, mode: str, endpoints: str, program: Path = _PROGRAM) -> subprocess.Popen[str]:
-        command = [*self.wrapper, sys.executable, str(program), mode, endpoints, self.name]
+        command = [*self.wrapper, self.python, str(program), mode, endpoints, self.name]
         return subprocess.Popen(
             command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True
         )
@@ -111,9 +115,9 @@ class Release:
 TODAY: Final = Release("today")
 
 
-def unpack(commit: str, directory: Path) -> Release:
-    """Return the release of a commit. If the history lacks the commit, skip the test with a reason."""
-    command = ["git", "-C", str(_REPOSITORY), "archive", commit, "src"]
+def extract(commit: str, directory: Path, *paths: str) -> None:
+    """Write a commit's files into a directory. If the history lacks the commit, skip the test with a reason."""
+    command = ["git", "-C", str(_REPOSITORY), "archive", commit, *paths]
     try:
         archive = subprocess.run(command, capture_output=True, check=True).stdout
     except (OSError, subprocess.CalledProcessError) as error:
@@ -123,8 +127,12 @@ def unpack(commit: str, directory: Path) -> Release:
             f"('git fetch --unshallow' brings it): {why}"
         )
     directory.mkdir(parents=True, exist_ok=True)
-    # Some releases of Python warn unless `tarfile` gets a filter, and that of Debian 12 knows no filters.
     subprocess.run(["tar", "-x", "-f", "-", "-C", directory], input=archive, check=True)
+
+
+def unpack(commit: str, directory: Path) -> Release:
+    """Return the release of a commit, or skip the test as `extract` does."""
+    extract(commit, directory, "src")
     release = Release(commit[:7], ("env", f"PYTHONPATH={directory / 'src'}"))
     found = subprocess.check_output([*release.wrapper, sys.executable, "-c", "import coord; print(coord.__file__)"])
     assert Path(found.decode().strip()).is_relative_to(directory), "another coord comes first on the path"

@@ -10,7 +10,7 @@ import tomllib
 from pathlib import Path
 
 from scripts.needs import DOWNLOAD
-from tests.integration.releases import FIFTH, LAST
+from tests.integration.releases import ELEVENTH, FIFTH, LAST
 from tests.systemd.image import bootstrap
 
 from .shell import BUILD, ROOT, RUN, attempt, sh
@@ -39,7 +39,7 @@ def download() -> None:
     wanted = set()
     for text in (
         (ROOT / "pyproject.toml").read_text(),
-        *(sh(f"git show {old}:pyproject.toml") for old in (FIFTH, LAST)),
+        *(sh(f"git show {old}:pyproject.toml") for old in (FIFTH, ELEVENTH, LAST)),
     ):
         settings = tomllib.loads(text)
         extras = settings["project"]["optional-dependencies"]

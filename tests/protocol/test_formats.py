@@ -9,9 +9,9 @@ from coord.protocol.features import NEWEST, OLDEST, RELEASES, Feature
 from tests.protocol.features import FEATURES
 from tests.protocol.formats import changed, fingerprints, written_down
 
-RELEASED = FEATURES[: [feature.name for feature in FEATURES].index("facts-of-incidents") + 1]
-"""The features of release 0.10."""
-RELEASED_SHA256 = "97c38056bf313ca9e4dfd042f741ee46abad39f21d15009d392186e9c424fead"
+RELEASED = FEATURES[: [feature.name for feature in FEATURES].index("revert-reports") + 1]
+"""The features of release 2.0."""
+RELEASED_SHA256 = "9856f3f8051d6bcb93b2f3d8a9bc6c5e4e0a1f95b5b93138afc1f6b2fd6b1430"
 
 
 def test_every_change_of_a_format_is_a_feature_with_the_cluster_version_that_it_needs() -> None:

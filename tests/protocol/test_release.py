@@ -26,6 +26,8 @@ def test_releases_sort_by_their_numbers() -> None:
         ("1.0", 7),
         ("1.1", 0),
         ("2.0", 7),
+        ("2.1", 0),
+        ("3.0", 7),
     ],
 )
 def test_the_cluster_version_of_a_release(name: str, version: int) -> None:

@@ -45,6 +45,7 @@ COMMITS: Final = {
     "0.8": "8195ae91",
     "0.9": "3b8fa8f1",
     "0.10": "3fd13b8c",
+    "2.0": "4a0dd4fe",
 }
 COMPARED: Final = "stores compared with a real older release"
 _PROGRAM: Final = Path(__file__).with_name("old_release_program.py")
@@ -62,7 +63,6 @@ def old_source(release: str) -> Path | None:
         return None
     directory = Path(mkdtemp(prefix=f"coord-{release}-"))
     atexit.register(shutil.rmtree, directory, ignore_errors=True)
-    # Some releases of Python warn unless `tarfile` gets a filter, and that of Debian 12 knows no filters.
     subprocess.run(["tar", "-x", "-f", "-", "-C", directory], input=archive, check=True)
     # Else Python would prefer today's package of that name.
     (directory / "simulators" / "__init__.py").touch()

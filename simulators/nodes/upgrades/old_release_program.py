@@ -18,7 +18,7 @@ def main() -> None:
     """See the module's docstring."""
     entries, wanted, constants = pickle.load(sys.stdin.buffer)
     # The run has made these small, and they decide what apply stores.
-    for name in ("coord.mvcc.quotas", "coord.mvcc.leases", "coord.mvcc.sessions.leases"):
+    for name in ("coord.mvcc.quotas", "coord.mvcc.leases", "coord.mvcc.sessions.leases", "coord.mvcc.leases.table"):
         if name in sys.modules:
             vars(sys.modules[name]).update(constants)
     backend = MemoryBackend()

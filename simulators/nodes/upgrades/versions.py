@@ -18,7 +18,7 @@ from coord.protocol.peer.release import Release
 NEXT: Final = NEWEST + 1
 """An invented cluster version without new formats. It gives a cluster something to lower, and members to refuse."""
 NEWER: Final = Release(__version__, NEXT)
-OLDER: Final = Release("1.0.0", NEWEST)
+OLDER: Final = Release("2.0.0", NEWEST)
 _READERS: Final = ("store.data_directory", "store.offline.replay", "store.snapshot.contents")
 
 
@@ -33,7 +33,7 @@ def invented_version() -> Iterator[None]:
 
 
 def propose_old_version(leader: Node, version: int) -> None:
-    """Propose a version below `OLDEST_PEER`, as a leader of 1.0 may, and as the logs of earlier releases have it."""
+    """Propose a version below `OLDEST_PEER`, as the logs of 1.0 and earlier releases have it."""
     leader.upgrade.propose(encode_version(version, 0))
 
 

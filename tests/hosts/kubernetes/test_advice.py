@@ -120,7 +120,7 @@ def test_both_pods_give_their_advice_for_a_refusal(changes: dict[str, Any], code
     assert end in in_pod(refusal.text)
     assert not FOR_HOSTS.search(in_pod(refusal.text))
 
-    # The wire has only the code and the text, as it does if a member of 1.0 refuses.
+    # The wire has only the code and the text, as it does if a member of an earlier release refuses.
     wire = encode_answer(refusal)
     assert decode(wire)[2:4] == [code.value, refusal.text]
     received = decode_answer(wire)

@@ -96,11 +96,11 @@ def test_the_first_host_waits_for_the_others_and_finishes_after_a_crash(tmp_path
 
 
 def test_without_registered_keys_a_host_moves_with_a_quorum_and_else_says_why_not(
-    tmp_path: Path, last: Release
+    tmp_path: Path, lowering: Release
 ) -> None:
-    """The last release can still lower the cluster version to one without registered keys."""
+    """Release 1.0 lowers the cluster version to one without registered keys."""
     script = f"""
-    export {last.wrapper[1]}
+    export {lowering.wrapper[1]}
     on n1 init --address 127.0.0.1
     for n in 2 3; do on n$n join $(token $((n - 1))) --address 127.0.0.$n; says n$n "as one of"; done
     coord upgrade lower --to 0.4 > /dev/null

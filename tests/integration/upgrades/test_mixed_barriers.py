@@ -67,9 +67,9 @@ def test_programs_of_two_releases_share_a_double_barrier_and_a_semaphore(node, l
         client.set_cluster_version()
         for old, new, expected in [
             ("finishes", "finishes", ["passed", "passed", "passed"]),
-            ("fails", "finishes", ["ZeroDivisionError", "passed", "passed"]),
-            ("finishes", "fails", ["passed", "ZeroDivisionError", "BarrierBroken"]),
-            ("finishes", "dies", ["passed", "SessionLost", "BarrierBroken"]),
+            ("fails", "finishes", ["ZeroDivisionError", "BarrierBroken", "BarrierBroken"]),
+            ("finishes", "fails", ["BarrierBroken", "ZeroDivisionError", "BarrierBroken"]),
+            ("finishes", "dies", ["BarrierBroken", "SessionLost", "BarrierBroken"]),
         ]:
             parties = [(old_party, old), (new_party, new), (new_party, "finishes")]
             # The last to arrive begins the round, so each release does that for the other.

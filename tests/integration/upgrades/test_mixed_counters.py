@@ -10,20 +10,16 @@ from bench.launcher import until
 from coord.client.updates.increments import IncrementState
 from tests.cli.runners import clean_environ, run_here
 from tests.integration.releases import TODAY
-from tests.integration.upgrades.test_upgrade import replace
+from tests.integration.upgrades.test_upgrade import replace, start_with_formats
 
 pytestmark = [pytest.mark.slow, pytest.mark.nightly]
 PROGRAM = Path(__file__).with_name("counter_program.py")
 TIMEOUT_S = 60.0
 
 
-def test_each_number_is_given_once_and_none_is_skipped(make_cluster, last):
+def test_each_number_is_given_once_and_none_is_skipped(make_cluster, lowering, last):
     cluster = make_cluster()
-    for node in cluster.nodes.values():
-        last.put_on(node)
-    cluster.start()
-    cluster.wait_for_version()
-    last.command("upgrade", "lower", "--to=0.9", f"--endpoints={cluster.endpoints}")
+    start_with_formats(cluster, "0.9", lowering, last)
     environ = clean_environ(COORD_ENDPOINTS=cluster.endpoints)
     numbers = []
 

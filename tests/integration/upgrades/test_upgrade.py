@@ -59,6 +59,17 @@ def replace(cluster: ProcessCluster, name: str, release: Release, *, is_killed: 
     node.start()
 
 
+def start_with_formats(cluster: ProcessCluster, formats: str, lowering: Release, last: Release) -> None:
+    """Start a cluster of the last release that still has the cluster version of the release `formats`."""
+    for node in cluster.nodes.values():
+        lowering.put_on(node)
+    cluster.start()
+    cluster.wait_for_version()
+    lowering.command("upgrade", "lower", f"--to={formats}", f"--endpoints={cluster.endpoints}")
+    for name in cluster.nodes:
+        replace(cluster, name, last)
+
+
 def test_a_cluster_is_upgraded_node_by_node_and_back_again(make_cluster: MakeCluster, last: Release) -> None:
     """Meanwhile, programs of both releases hold locks, sessions and watches, and find each of their writes once."""
     cluster = make_cluster()
@@ -83,15 +94,13 @@ def test_a_cluster_is_upgraded_node_by_node_and_back_again(make_cluster: MakeClu
 
 @pytest.mark.nightly
 @pytest.mark.parametrize("formats", ["1.0", "0.6"])
-def test_the_command_guides_an_upgrade_and_a_downgrade(make_cluster: MakeCluster, last: Release, formats: str) -> None:
+def test_the_command_guides_an_upgrade_and_a_downgrade(
+    make_cluster: MakeCluster, lowering: Release, last: Release, formats: str
+) -> None:
     """Each step of `coord upgrade` is followed, also for a cluster that has never finished its upgrade to 1.0."""
     version = known_by(formats)
     cluster = make_cluster()
-    for node in cluster.nodes.values():
-        last.put_on(node)
-    cluster.start()
-    cluster.wait_for_version()
-    last.command("upgrade", "lower", f"--to={formats}", f"--endpoints={cluster.endpoints}")
+    start_with_formats(cluster, formats, lowering, last)
     environ = clean_environ(COORD_ENDPOINTS=cluster.endpoints, COORD_COMMAND_TIMEOUT="60s")
 
     def upgrade(line: str) -> tuple[int, str]:
@@ -117,6 +126,6 @@ def test_the_command_guides_an_upgrade_and_a_downgrade(make_cluster: MakeCluster
     assert upgrade("status")[0] == 0
     cluster.put("written by", b"today")
 
-    replace_as_advised(last, "--to", "1.0")
-    assert upgrade("status --to 1.0")[0] == 0
+    replace_as_advised(last, "--to", "2.0")
+    assert upgrade("status --to 2.0")[0] == 0
     cluster.check_agreement()

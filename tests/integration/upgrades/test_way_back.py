@@ -75,6 +75,6 @@ def test_up_and_back_while_a_client_of_the_last_release_holds_a_lock(hosts: list
         (holder,) = root.range("shop/held/", prefix=True)
         install(cluster, TODAY, THIS_RELEASE)
         assert first.run("upgrade", "finish") == 0
-        install(cluster, last, "1.0")
+        install(cluster, last, "2.0")
         assert list(root.range("shop/held/", prefix=True)) == [holder]
         assert root.auth_status().enabled

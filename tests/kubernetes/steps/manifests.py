@@ -1,8 +1,8 @@
-"""Clusters from the manifests of release 0.5 take the last release's image and today's, and then move to the chart."""
+"""Clusters from the manifests of release 0.5 take the images of 1.0, 2.0 and today, and then move to the chart."""
 
 from __future__ import annotations
 
-from tests.integration.releases import FIFTH, LAST
+from tests.integration.releases import ELEVENTH, FIFTH, LAST
 from tests.kubernetes import images, manual, pods, release
 from tests.kubernetes.release import KUBECTL
 from tests.kubernetes.shell import delete, sh
@@ -14,7 +14,7 @@ _SIGNED = "-CA ca.crt -CAkey ca.key -addext basicConstraints=CA:FALSE -addext ex
 def plain_manifest() -> None:
     """Move a cluster without TLS from its manifest to the chart.
 
-    A cluster from a manifest of an older release begins on that release's image. It takes the last release's image, and
+    A cluster from a manifest of an older release begins on that release's image. It takes those of 1.0 and 2.0, and
     then today's while a program keeps its lock. It moves to the chart with its data, and then replaces a lost volume.
     """
     release.start_anew()
@@ -26,7 +26,7 @@ def plain_manifest() -> None:
 def tls_manifest() -> None:
     """Move a cluster with cert-manager's Secrets to the chart. A program goes on with its certificate.
 
-    A cluster from a manifest of an older release begins on that release's image. It takes the last release's image, and
+    A cluster from a manifest of an older release begins on that release's image. It takes those of 1.0 and 2.0, and
     then today's while a program keeps its lock. It moves to the chart with its data, and then replaces a lost volume.
     """
     release.start_anew()
@@ -50,7 +50,8 @@ def _move(manifest: str) -> None:
     sh(f"{KUBECTL} apply -f -", text.replace("YOUR-REGISTRY/coord:YOUR-TAG", image))
     rolled_out = f"{KUBECTL} rollout status statefulset/coord --timeout=10m"
     sh(rolled_out)
-    sh(f"{KUBECTL} set image statefulset/coord coord={images.build_old(LAST)[0]}; {rolled_out}")
+    for commit in (ELEVENTH, LAST):
+        sh(f"{KUBECTL} set image statefulset/coord coord={images.build_old(commit)[0]}; {rolled_out}")
     pods.start_program("shop", "old")
     sh(f"{KUBECTL} set image statefulset/coord coord={images.IMAGE}; {rolled_out}")
     pods.check_program("shop")

@@ -182,7 +182,7 @@ REFUSED = [
         {"release": Release("0.9.0", 6)},
         {"cluster_version": 1},
         RefusalCode.OLD_RELEASE,
-        "the member runs coord 0.9.0: first upgrade all members to coord 1.0",
+        "the member runs coord 0.9.0: first upgrade all members to coord 1.0, and then to 2.0",
         id="a release below the floor",
     ),
     pytest.param(

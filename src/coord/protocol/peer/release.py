@@ -11,7 +11,7 @@ from coord._version import __version__
 from coord.protocol.features import NEWEST, RELEASES
 from coord.protocol.fields import TEXT, UINT, Field, read_fields
 
-_LAST_OF_EACH_MAJOR: Final = (0, 10), (1, 0)
+_LAST_OF_EACH_MAJOR: Final = (0, 10), (1, 0), (2, 0)
 _FIELDS: Final = (Field("name", TEXT), Field("newest cluster version", UINT), Field("seconds", UINT))
 
 

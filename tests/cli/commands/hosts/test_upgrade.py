@@ -89,7 +89,7 @@ class FakeCluster:
 
     def run_older_release(self, *names: str) -> None:
         for name in names:
-            lose(self, name, release="1.0.0", versions=[7, 7, 7, -1])
+            lose(self, name, release="2.0.0", versions=[7, 7, 7, -1])
 
     def add_stranger(self) -> None:
         self.nodes["n1"].others.append(Member(member_id=99, name=""))
@@ -115,7 +115,7 @@ def test_status_names_each_step_of_an_upgrade(fake: FakeCluster) -> None:
     fake.run_older_release("n1", "n2", "n3")
     status, output, _ = fake.coord("status")
     first, *_, version, step = output.splitlines()
-    assert first == f"n1, 7, {fake.listeners[0].endpoint}, 1.0.0, coord {__version__}"
+    assert first == f"n1, 7, {fake.listeners[0].endpoint}, 2.0.0, coord {__version__}"
     assert (status, version) == (1, "cluster version 7 (coord 0.10)")
     # The leader comes last, because it hands over its leadership when it stops.
     assert (
@@ -133,7 +133,7 @@ def test_status_names_each_step_of_an_upgrade(fake: FakeCluster) -> None:
     )
     assert status == 1
     status, output, _ = fake.coord("finish")
-    assert (status, output.splitlines()[0]) == (0, "cluster version 8 (coord 2.0)")
+    assert (status, output.splitlines()[0]) == (0, "cluster version 8 (coord 3.0)")
     status, output, _ = fake.coord("status")
     assert (status, output.splitlines()[-1]) == (0, f"next: nothing, all run coord {__version__}")
 
@@ -141,27 +141,27 @@ def test_status_names_each_step_of_an_upgrade(fake: FakeCluster) -> None:
 def test_status_names_each_step_of_a_downgrade(fake: FakeCluster) -> None:
     fake.set_version(8)
     assert fake.coord("status")[0] == 0
-    status, output, _ = fake.coord("status --to 1.0")
-    assert (status, "next: 'coord upgrade lower --to 1.0'" in output) == (1, True)
-    status, output, stderr = fake.coord("lower --to 1.0")
-    assert (status, output) == (0, "cluster version 7 (coord 0.10)\nevery member can run coord 1.0 again\n")
+    status, output, _ = fake.coord("status --to 2.0")
+    assert (status, "next: 'coord upgrade lower --to 2.0'" in output) == (1, True)
+    status, output, stderr = fake.coord("lower --to 2.0")
+    assert (status, output) == (0, "cluster version 7 (coord 0.10)\nevery member can run coord 2.0 again\n")
     assert "kept down" not in stderr
-    status, output, _ = fake.coord("status --to 1.0")
-    assert (status, "next: install coord 1.0 on n2, then on n3, n1" in output) == (1, True)
+    status, output, _ = fake.coord("status --to 2.0")
+    assert (status, "next: install coord 2.0 on n2, then on n3, n1" in output) == (1, True)
     fake.run_older_release("n1", "n2", "n3")
-    status, output, _ = fake.coord("status --to 1.0")
-    assert (status, output.splitlines()[-1]) == (0, "next: nothing, all run coord 1.0.0")
+    status, output, _ = fake.coord("status --to 2.0")
+    assert (status, output.splitlines()[-1]) == (0, "next: nothing, all run coord 2.0.0")
 
 
 def test_two_releases_with_one_cluster_version_need_only_restarts(fake: FakeCluster) -> None:
     for node in fake.nodes.values():
         node.versions = [7, 7, 7, -1]
-    fake.nodes["n2"].release = "1.0.0"
+    fake.nodes["n2"].release = "2.0.0"
     assert f"next: install coord {__version__} on n2;" in fake.coord("status")[1]
-    assert "next: install coord 1.0 on n3, then on n1;" in fake.coord("status --to 1.0")[1]
-    assert fake.coord("check --to 1.0")[0] == 0
+    assert "next: install coord 2.0 on n3, then on n1;" in fake.coord("status --to 2.0")[1]
+    assert fake.coord("check --to 2.0")[0] == 0
     fake.nodes["n2"].release = __version__
-    for line in ("status", f"status --to {__version__}", "finish", "lower --to 1.0", "lower --to 0.10"):
+    for line in ("status", f"status --to {__version__}", "finish", "lower --to 2.0"):
         status, output, _ = fake.coord(line)
         assert (status, "cluster version 7 " in output) == (0, True), line
 
@@ -226,13 +226,13 @@ FINDINGS: list[tuple[str, Callable[[FakeCluster], object], str]] = [
         "cluster, was compacted while the members' data was being compared, try",
     ),
     (
-        "--to 1.0",
+        "--to 2.0",
         lambda fake: fake.set_version(8),
-        "cluster, has cluster version 8, which coord 1.0 does not support, 'coord up",
+        "cluster, has cluster version 8, which coord 2.0 does not support, 'coord up",
     ),
-    ("--to 1.0", lambda fake: fake.set_version(8), "n2, its data directory needs coord 2.0, 'coord upgrade lower"),
+    ("--to 2.0", lambda fake: fake.set_version(8), "n2, its data directory needs coord 3.0, 'coord upgrade lower"),
     (
-        "--to 1.0",
+        "--to 2.0",
         lambda fake: lose(fake, "n2", versions=[7, 8, 8, -1]),
         "n2, has not recorded cluster version 7 in its data directory yet, "
         "if this persists, free disk space outside the data directory",
@@ -280,19 +280,19 @@ def test_a_member_that_is_too_old_for_its_cluster_is_to_be_replaced_and_not_wait
     fake.set_version(8)
     fake.run_older_release("n3")
     lose(fake, "n3", index=5, leader_id=0, errors=["etcdserver: no leader: n3 waits for n1, n2"])
-    for flags in ("", "--to 1.0"):
+    for flags in ("", "--to 2.0"):
         status, output, _ = fake.coord(f"status {flags}")
         assert status == 1
-        assert output.splitlines()[2].endswith(", 1.0.0, coord 2.0")
+        assert output.splitlines()[2].endswith(", 2.0.0, coord 3.0")
         assert (
             output.splitlines()[-1]
-            == "next: install coord 2.0 on n3 now: the other members refuse its release, coord 1.0.0"
+            == "next: install coord 3.0 on n3 now: the other members refuse its release, coord 2.0.0"
         )
         status, output, _ = fake.coord(f"check {flags}")
         found = [line for line in output.splitlines() if line.startswith("n3")]
         assert (status, found) == (
             1,
-            ["n3, is refused by the other members, because it runs coord 1.0.0, install coord 2.0"],
+            ["n3, is refused by the other members, because it runs coord 2.0.0, install coord 3.0"],
         )
 
 
@@ -320,21 +320,21 @@ def test_check_says_which_members_are_down_and_that_there_is_no_leader(fake: Fak
     assert (alone[0], "cluster, has no leader, " in alone[1]) == (1, True)
 
 
-@pytest.mark.parametrize("release", ["0.10", "1.0"])
-def test_the_releases_of_version_7_are_accepted_as_goals(fake: FakeCluster, release: str) -> None:
+@pytest.mark.parametrize("release", ["2.0", "2.0.0", "v2.0"])
+def test_the_last_release_is_accepted_as_a_goal(fake: FakeCluster, release: str) -> None:
     for node in fake.nodes.values():
-        node.release = f"{release}.0"
+        node.release = "2.0.0"
         node.versions = [7, 7, 7, -1]
     assert [fake.coord(f"{command} --to={release}")[0] for command in ("check", "status", "lower")] == [0, 0, 0]
 
 
-@pytest.mark.parametrize("release", ["0.9", "0.11", "0.99", "1", "1.1", "0.0", "new", "-1", "99.0"])
+@pytest.mark.parametrize("release", ["0.9", "0.10", "0.11", "1.0", "2", "1.1", "2.1", "0.0", "new", "-1", "99.0"])
 def test_a_release_that_is_not_known_gets_one_sentence(fake: FakeCluster, release: str) -> None:
     for command in ("check", "status", "lower"):
         status, said, stderr = fake.coord(f"{command} --to={release}")
         assert (status, said) == (1, "")
         assert stderr.startswith(
-            f'Error: invalid argument "{release}" for "--to" flag: expected a release from 0.10 to {__version__}'
+            f'Error: invalid argument "{release}" for "--to" flag: expected a release from 2.0 to {__version__}'
         )
 
 
@@ -391,7 +391,7 @@ def test_finish_names_the_old_members_and_announces_only_what_happens(
 def test_a_member_of_an_older_release_is_no_failure_of_lower(fake: FakeCluster) -> None:
     for node, knows in zip(fake.nodes.values(), (NEWEST, NEWEST + 1, NEWEST + 1), strict=True):
         node.versions = [NEWEST, knows, NEWEST, -1]
-    assert fake.coord("lower --to 1.0")[0] == 0
+    assert fake.coord("lower --to 2.0")[0] == 0
 
 
 @pytest.mark.parametrize("current", [5, 6])
@@ -417,7 +417,7 @@ def test_a_member_below_the_floor_is_read_and_named(
 ) -> None:
     for name in old:
         lose(fake, name, release=release, versions=versions)
-    problem = f"runs coord {release}, which cannot be in one cluster with coord {__version__}"
+    problem = f"runs coord {release}, which is too old to be in one cluster with coord {__version__}"
     step = "first upgrade all members to coord 1.0, with the 'coord' command of 1.0"
     status, output, _ = fake.coord("check")
     assert (status, output.splitlines()) == (1, [f"{name}, {problem}, {step}" for name in old])
@@ -426,12 +426,29 @@ def test_a_member_below_the_floor_is_read_and_named(
     assert (status, output.splitlines()[-1]) == (1, f"next: {step}: {old[0]} {problem}")
 
 
+@pytest.mark.parametrize("release", ["0.10.0", "1.0.0"])
+def test_the_way_from_an_earlier_release_leads_through_the_last_one(fake: FakeCluster, release: str) -> None:
+    """The advice also helps if n3 has already got today's release."""
+    fake.run_older_release("n1")
+    lose(fake, "n2", release=release, versions=[7, 7, 7, -1])
+    problem = f"runs coord {release}, which is too old to be in one cluster with coord {__version__}"
+    step = "first install coord 2.0 on all members, with 'coord upgrade check --to 2.0'"
+    assert fake.coord("check")[:2] == (1, f"n2, {problem}, {step}\n")
+    status, output, _ = fake.coord("status")
+    assert output.splitlines()[1].endswith(f", {release}, coord 2.0")
+    assert (status, output.splitlines()[-1]) == (1, f"next: {step}: n2 {problem}")
+    for to in ("2.0", "2.0.0"):
+        assert fake.coord(f"check --to {to}")[:2] == (0, f"no problems found: coord {to} may be installed on n2 now\n")
+    lose(fake, "n3", release="0.9.0", versions=[6, 6, 6, -1])
+    assert "next: first upgrade all members to coord 1.0" in fake.coord("status")[1]
+
+
 @pytest.mark.parametrize(("current", "after"), [(8, 7), (7, 7), (5, 5)])
 def test_lower_goes_down_by_one_but_never_below_the_floor(fake: FakeCluster, current: int, after: int) -> None:
     fake.set_version(current)
     status, output, _ = fake.coord("lower")
     assert (status, fake.nodes["n1"].versions[0]) == (0, after)
-    assert ("nothing was changed: every member can run coord 1.0" in output) == (current == after)
+    assert ("nothing was changed: every member can run coord 2.0" in output) == (current == after)
 
 
 def test_lower_never_raises(fake: FakeCluster) -> None:
@@ -473,7 +490,7 @@ def test_nothing_is_changed_while_a_member_is_down(
 
 
 def test_a_member_that_cannot_record_the_cluster_version_is_named(fake: FakeCluster) -> None:
-    for version, noted, flags in ((8, 7, ""), (7, 8, "--to 1.0")):
+    for version, noted, flags in ((8, 7, ""), (7, 8, "--to 2.0")):
         fake.set_version(version)
         lose(fake, "n2", versions=[version, 8, noted, -1])
         status, output, _ = fake.coord(f"status {flags}")

@@ -359,11 +359,9 @@ def test_in_every_order_no_party_enters_alone_or_waits_forever(seed: int) -> Non
 
 
 def live(node: MachineNode, party: Party, fate: str, finished: set[bytes], told: dict[Party, bool]) -> Steps[None]:
-    """Pass the barrier. A party of 1.0 has an empty key, and leaves as one that fails does."""
-    if fate == "is of 1.0":
-        node.guarded(None, Op.PUT, [party.key, b"", party.lease_deadline.lease])
+    """Pass the barrier, or fail in the way that `fate` says."""
     yield from party.enter()
-    if fate in ("finishes", "is of 1.0", "dies waiting", "is cancelled waiting"):
+    if fate in ("finishes", "dies waiting", "is cancelled waiting"):
         finished.add(party.key)
     if fate == "finishes":
         told[party] = True
@@ -384,11 +382,11 @@ def live(node: MachineNode, party: Party, fate: str, finished: set[bytes], told:
 
 @pytest.mark.parametrize("seed", range(60))
 def test_in_every_order_all_are_told_exactly_if_one_has_not_finished(seed: int) -> None:
-    """Some parties are so slow that later rounds pass meanwhile. Without parties of 1.0, no history is needed."""
+    """Some parties are so slow that later rounds pass meanwhile. No party needs the history."""
     randomness = Random(seed)
     node = MachineNode()
     size = randomness.choice([2, 3, 5])
-    fates = [*6 * ["finishes"], "fails", "dies", "dies waiting", "is cancelled waiting", *seed % 2 * 3 * ["is of 1.0"]]
+    fates = [*6 * ["finishes"], "fails", "dies", "dies waiting", "is cancelled waiting"]
     finished: set[bytes] = set()
     told: dict[Party, bool] = {}
     speeds = {}
@@ -397,7 +395,7 @@ def test_in_every_order_all_are_told_exactly_if_one_has_not_finished(seed: int) 
         speeds[RecipeStepper(node, steps)] = randomness.choice([1, 30])
     while able := [one for one in speeds if not (one.is_done or one.is_blocked)]:
         randomness.choices(able, [speeds[one] for one in able])[0].go()
-        if not seed % 2 and randomness.random() < 0.1:
+        if randomness.random() < 0.1:
             node.rig.write(Op.COMPACT, node.rig.machine.revision)
     assert [(one.is_done, one.error) for one in speeds] == 3 * size * [(True, None)]
     assert told == {party: not finished.issuperset(party._gathered) for party in told}
@@ -406,41 +404,19 @@ def test_in_every_order_all_are_told_exactly_if_one_has_not_finished(seed: int) 
     assert node.rig.keys() == [], "the next use removes what the dead have left"
 
 
-@pytest.mark.parametrize("kept_since", ["the start", "the round", "its end"])
-@pytest.mark.parametrize("fate", ["is of 1.0", "fails"])
-def test_the_history_tells_a_party_of_1_0_that_left_unseen_from_one_that_failed(fate: str, kept_since: str) -> None:
+def test_a_party_that_failed_unseen_breaks_the_barrier() -> None:
     node = MachineNode()
     slow, fast = (a_party(node, number, 2) for number in range(2))
     told: dict[Party, bool] = {}
     waiting = RecipeStepper(node, live(node, slow, "finishes", set(), told))
     waiting.go_on()
     # The fast party comes and goes between two reads of the slow one.
-    RecipeStepper(node, live(node, fast, fate, set(), told)).go_on()
+    RecipeStepper(node, live(node, fast, "fails", set(), told)).go_on()
     assert node.rig.keys() == [slow.key, b"step-1/party/round"]
-    if kept_since != "the start":
-        node.rig.write(Op.COMPACT, node.rig.machine.revision - (kept_since == "the round"))
     waiting.go_on()
     assert (waiting.is_done, waiting.error) == (True, None)
-    assert told == {slow: fate == "fails" or kept_since == "its end"}, "without history, it counts as failed"
+    assert told == {slow: True}
     assert node.rig.keys() == []
-
-
-def test_a_party_of_1_0_that_left_just_before_its_round_was_written_counts_as_finished() -> None:
-    node = MachineNode()
-    slow, old, last = (a_party(node, number, 3) for number in range(3))
-    last.ops_max = 2  # as in a large round, the write has no room to compare all parties
-    told: dict[Party, bool] = {}
-    waiting = RecipeStepper(node, live(node, slow, "finishes", set(), told))
-    waiting.go_on()
-    node.guarded(None, Op.PUT, [old.key, b"", old.lease_deadline.lease])
-    beginning = RecipeStepper(node, live(node, last, "finishes", set(), told))
-    while not begins_round(beginning.step.request):
-        beginning.go()
-    node.expire(old.lease_deadline.lease)
-    for one in beginning, waiting, beginning:
-        one.go_on()
-    assert [(one.is_done, one.error) for one in (waiting, beginning)] == 2 * [(True, None)]
-    assert told == {slow: False, last: False}
 
 
 @pytest.mark.parametrize("order", ["oldest first", "newest first", "shuffled"])
