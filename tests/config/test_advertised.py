@@ -7,7 +7,7 @@ import trio
 from trio.testing import MockClock
 
 from coord.config.advertised import unserved_urls
-from coord.config.load import load
+from coord.config.loading import load
 from coord.errors import ConfigError
 from coord.observe.log import RecordingLog
 from coord.server.tls.weak_settings import warn_of_weak_settings

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from coord.config import load, read_file
-from coord.config.load import check_place_of_new_member
+from coord.config.loading import check_place_of_new_member
 from coord.errors import ConfigError
 from tests.cli.runners import clean_environ, run_here
 

@@ -1,5 +1,6 @@
 """A command that goes on running has all its code before it needs it, and a program keeps its own import rules."""
 
+import ast
 import os
 import shutil
 import signal
@@ -14,6 +15,7 @@ import coord
 from bench.launcher import free_port
 from coord.system import deferred_imports
 from coord.testing.local_node import local_node
+from tests.source_texts import SOURCE
 
 pytestmark = pytest.mark.slow
 
@@ -169,3 +171,17 @@ def test_other_libraries_import_as_usual(tmp_path):
     (tmp_path / "its_plugin.py").touch()
     script = f"import sys, {deferred_imports.__name__} as d; d.defer_imports(); __import__('library'); "
     subprocess.run([sys.executable, "-c", script + "sys.modules['its_plugin']"], cwd=tmp_path, check=True)
+
+
+def test_no_package_imports_a_name_that_one_of_its_modules_has() -> None:
+    """Importing that module would replace the name while it is still lazy."""
+    hidden = [
+        (node.module, alias.name)
+        for file in SOURCE.rglob("__init__.py")
+        for node in ast.walk(ast.parse(file.read_bytes()))
+        if isinstance(node, ast.ImportFrom)
+        for alias in node.names
+        if (alias.asname or alias.name) in {path.stem for path in file.parent.iterdir()}
+        and node.module != ".".join(file.parent.relative_to(SOURCE.parent).parts)
+    ]
+    assert not hidden

@@ -69,7 +69,7 @@ ROWS = {
     "control frames": "CONTROL_FRAMES_PER_SECOND",
     "a handshake": "HANDSHAKE_TIMEOUT_S HTTP_HEAD_BYTES_MAX",
     "a value on standard input": "cli.stdin:VALUE_BYTES_MAX",
-    "a configuration file": "config.load:_FILE_BYTES_MAX",
+    "a configuration file": "config.loading:_FILE_BYTES_MAX",
     "a file for `coord apply`": "declared_users.declaration:FILE_BYTES_MAX",
     "a profile": "client.connection.profile:_FILE_BYTES_MAX",
     "the addresses of": "files.host_files:SEEDS_MAX",

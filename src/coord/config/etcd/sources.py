@@ -10,7 +10,7 @@ from attrs import define, field
 
 from coord.config.etcd.flags import EXPERIMENTAL, NAMES, SWITCHES
 from coord.config.etcd.yaml_file import read_yaml
-from coord.config.load import Setting, empty_file_problems
+from coord.config.loading import Setting, empty_file_problems
 from coord.config.serve import OPTIONS
 from coord.errors import ConfigError
 

@@ -13,7 +13,7 @@ from coord.config.addresses import Url, parse_client_url, parse_client_urls, par
 from coord.config.etcd.data_directory import has_member
 from coord.config.etcd.flags import REFUSED, SAME, SWITCHES, WITHOUT_EFFECT, boolean
 from coord.config.etcd.sources import OWN_OPTIONS, Given, gather
-from coord.config.load import Setting, config_of, unrecognized_variables
+from coord.config.loading import Setting, config_of, unrecognized_variables
 from coord.config.serve import ServeConfig
 from coord.errors import ConfigError
 from coord.limits import MAX_REQUEST_BYTES_MAX
