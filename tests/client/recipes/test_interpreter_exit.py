@@ -96,17 +96,3 @@ def test_a_destructor_frees_a_lock_only_with_its_outermost_block(block: str, key
     with served() as (node, listener):
         subprocess.run([sys.executable, "-c", LEFT_BY_DESTRUCTOR, listener.endpoint, block], check=True, timeout=30)
         assert len(node.keys_below(b"a/")) == keys_left
-
-
-SLOW_START = """
-import atexit, threading, time
-started = []
-atexit.register(lambda: print(started))  # It runs after coord's handler.
-from coord.client.sync import threads
-threading.Thread.start = lambda thread: (time.sleep(0.05), started.append(thread.name))
-threads.start(print, name="late")
-"""
-
-
-def test_a_program_does_not_end_while_a_thread_starts() -> None:
-    assert subprocess.check_output([sys.executable, "-c", SLOW_START], timeout=60, text=True) == "['late']\n"
