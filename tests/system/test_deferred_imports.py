@@ -125,6 +125,52 @@ main()
     assert f"normal {is_tls} {is_tls}" in said.splitlines(), said
 
 
+def test_a_node_imports_nothing_for_its_first_client_and_a_new_certificate(tmp_path):
+    script = """
+import ssl, sys, trio
+from pathlib import Path
+from coord.cli.start import main
+
+async def work():
+    from coord.cli.commands.nodes.serve import make_certificate
+    from coord.loops.current import current_loop
+
+    current_loop()
+    make_certificate(Path("renewed"), ["example.org"], 365)
+    ssl.cert_time_to_seconds("Jan  1 00:00:00 2030 GMT")
+
+def instead_of_serving(*_, run=trio.run):
+    before = set(sys.modules)
+    run(work)
+    sys.exit(f"late: {sys.modules.keys() - before or None}")
+
+trio.run = instead_of_serving
+main()
+"""
+    urls = f"--listen-client-urls=https://127.0.0.1:{free_port()}", f"--listen-peer-urls=http://127.0.0.1:{free_port()}"
+    for _ in range(2):  # the first start makes a certificate, and so loads all that this needs
+        _, said = python(script, "serve", "--auto-tls", *urls, cwd=tmp_path).communicate(timeout=60)
+    assert said.endswith("late: None\n"), said
+
+
+def test_a_command_that_has_caught_up_early_imports_nothing_at_its_first_use():
+    script = """
+import ssl, sys, types
+from coord.system import deferred_imports, linux_calls
+deferred_imports.defer_imports()
+deferred_imports.catch_up()
+import coord.client.sync.for_commands
+modules = [module for name, module in sys.modules.items() if name.startswith("coord.")]
+assert not [one for module in modules for one in vars(module).values() if type(one) is types.LazyImportType]
+before = set(sys.modules)
+ssl.cert_time_to_seconds("Jan  1 00:00:00 2030 GMT")
+"example.org".encode("idna").decode("unicode-escape")
+linux_calls._c_library()
+assert not sys.modules.keys() - before
+"""
+    subprocess.run([sys.executable, "-c", script], check=True)
+
+
 @pytest.mark.parametrize("mode", ["normal", "all"])
 def test_a_program_keeps_its_import_rules(mode):
     script = f"""

@@ -11,6 +11,8 @@ from __future__ import annotations
 import _thread
 import sys
 import time
+from contextlib import suppress
+from importlib import import_module
 from types import LazyImportType
 from typing import Final
 
@@ -24,6 +26,9 @@ _DEFERRING_PACKAGES: Final = {*sys.stdlib_module_names, "coord", "click", "attr"
 """These are what each command loads. Other libraries import as usual, because they may rely on side effects of that."""
 _PUBLIC_PACKAGES: Final = "coord", "coord.testing"
 """Their lazy names are the whole public API, which commands and nodes do not need."""
+_HIDDEN_IMPORTS: Final = "_strptime", "ctypes", "encodings.idna", "encodings.unicode_escape"
+"""These are imported inside functions, mostly by the standard library, where `catch_up` cannot find them. They are
+needed for a certificate's dates, the first line of output, a host's name and a template's strings."""
 _lock: Final = _thread.allocate_lock()
 _is_command = False
 
@@ -62,8 +67,17 @@ def catch_up() -> None:
     if _is_command:
         with _lock:
             sys.set_lazy_imports("normal")
-            sys.set_lazy_imports_filter(None)
+            sys.set_lazy_imports_filter(_may_stay_lazy)
+            for name in _HIDDEN_IMPORTS:
+                with suppress(Exception):  # its first use reports the failure
+                    import_module(name)
             _import_lazy_names()
+
+
+def _may_stay_lazy(importer: str | None, *_: object) -> bool:
+    # A command may catch up before it has loaded its modules: while it asks for a password, or on a crowded machine.
+    # Nothing would run the `lazy` imports of those modules later.
+    return not (importer or "").startswith("coord.") or importer in _PUBLIC_PACKAGES
 
 
 def _import_lazy_names() -> None:
