@@ -110,6 +110,7 @@ def instead_of_serving(*_):
     modules = {name: vars(module) for name, module in sys.modules.items() if name.startswith("coord.")}
     assert not [(name, key) for name in modules for key, one in modules[name].items() if type(one) is types.LazyImportType]
     assert not {"asyncio", "greenlet"} & sys.modules.keys()
+    assert "coord.server.monitoring.catalog_gauges" in modules, "the first queue or job needs it"
     print(sys.get_lazy_imports(), "coord.hosts.certs.cluster_ca" in modules, "cryptography" in sys.modules, file=sys.stderr)
     sys.exit(0)
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from importlib import import_module
 from typing import Final
 
 import trio
@@ -18,6 +17,7 @@ from coord.protocol.access.user_limits import Limits
 from coord.protocol.intervals import prefix_interval
 from coord.protocol.markers import JOB_INDEX
 from coord.protocol.ops import Op
+from coord.server.monitoring.catalog_gauges import CatalogCounter
 from coord.types import Role
 
 _COUNT_PAUSE_S: Final = 5.0
@@ -34,16 +34,14 @@ keeps the numbers fresh for alerts."""
 async def count_queues_and_jobs(metrics: Metrics, node: Node) -> None:
     """Keep the gauges of queues and jobs up to date, until cancelled.
 
-    Until the first queue or job exists, this makes no requests, and does not import the client code that counts them.
+    Until the first queue or job exists, this makes no requests.
     """
     while True:
         keys = node.machine.index.keys
         if keys.markers or keys.slice(*prefix_interval(JOB_INDEX), 1):
             break
         await trio.sleep(_COUNT_PAUSE_S)
-    # Import on a thread, because the import would stall the event loop.
-    gauges = await trio.to_thread.run_sync(import_module, "coord.server.monitoring.catalog_gauges")
-    counter = gauges.CatalogCounter(metrics, node)
+    counter = CatalogCounter(metrics, node)
     before_s = 0.0
     while True:
         began_s = trio.current_time()
