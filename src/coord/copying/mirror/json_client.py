@@ -32,6 +32,7 @@ from coord.limits import MIB
 from coord.transport.tls.context import Tls
 from coord.transport.tls.socket import explain as tls_reason
 from coord.types import prefix_end
+lazy from coord.copying.mirror.grpc_client import GrpcConnection
 
 Json = dict[str, Any]
 
@@ -428,9 +429,6 @@ class Cluster:
             sock.close()
             raise
         if is_grpc:
-            # Imported only when needed, because `grpc_client` loads parts of the server's code.
-            from coord.copying.mirror.grpc_client import GrpcConnection
-
             host = f"[{endpoint.host}]" if ":" in endpoint.host else endpoint.host
             return sock, GrpcConnection(sock, f"{'https' if context else 'http'}://{host}:{endpoint.port}")
         http = HTTPConnection(endpoint.host, endpoint.port)
