@@ -45,6 +45,11 @@ def defer_imports() -> None:
         catch_up()
 
 
+def is_command() -> bool:
+    """Return whether this process is one of coord's commands, and not a program that uses the library."""
+    return _is_command
+
+
 def _is_deferred(importer: str | None, imported: str, *_: object) -> bool:
     package = (importer or "").partition(".")[0]
     # structlog needs asyncio only for its async methods. coord never calls them, so `catch_up` leaves that import out.

@@ -27,6 +27,7 @@ from attrs import define, field, frozen
 
 from coord.client import op, requests
 from coord.client.core.watch_state import WatchState
+from coord.client.default_fence import in_these_blocks
 from coord.client.driver import Driver
 from coord.client.fence import KeyFence
 from coord.client.recipes.bridge import result_of, run_to_end, start_thread
@@ -558,9 +559,10 @@ def work_on_share_in_threads(
     portal = session.driver.portal
     holder = session.holder_on(portal)
     running: set[Future[None]] = set()
+    perform = in_these_blocks(_perform)
 
     async def own(partition: Partition) -> None:
-        outcome = start_thread(partial(_perform, session.driver, work, partition), f"coord partition {partition.name}")
+        outcome = start_thread(partial(perform, session.driver, work, partition), f"coord partition {partition.name}")
         running.add(outcome)
         outcome.add_done_callback(running.discard)
         # Keep waiting even if cancelled. The partition must not go to another worker until its thread has ended.

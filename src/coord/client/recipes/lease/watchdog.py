@@ -14,6 +14,7 @@ from typing import Final
 
 from attrs import define, field
 
+from coord.client.default_fence import unfenced
 from coord.client.log import LOG, warn
 from coord.client.recipes.lease.stalls import Sleep, Stalls
 
@@ -42,7 +43,8 @@ class Watchdog:
         with self._lock, suppress(RuntimeError, MemoryError):
             self._warn_after_s = warn_after_s
             if not self._has_thread:
-                threading.Thread(target=self._run, name="coord watchdog", daemon=True).start()
+                with unfenced():
+                    threading.Thread(target=self._run, name="coord watchdog", daemon=True).start()
                 self._has_thread = True
 
     def stop(self) -> None:

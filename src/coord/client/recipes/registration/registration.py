@@ -10,6 +10,7 @@ from typing import Any
 
 from coord.client.arguments import checked
 from coord.client.core.retry import is_outage
+from coord.client.default_fence import unfenced
 from coord.client.misuse import refuse_truth
 from coord.client.recipes.lease.holder import LeaseHolder
 from coord.client.recipes.outages import PAUSE_S
@@ -72,7 +73,8 @@ class Keeper:
                 except CoordError as error:
                     if not (is_outage(error) or isinstance(error, NotFound)):
                         raise
-            session.nursery.start_soon(self._run)
+            with unfenced():  # a health check may write, and must go on after a lock around this call is lost
+                session.nursery.start_soon(self._run)
         except BaseException:
             self._move_to(None)
             await session.keys.delete(reserved)

@@ -16,6 +16,7 @@ from functools import partial
 from typing import Any, Final
 
 from coord.client.arguments import checked
+from coord.client.default_fence import in_these_blocks
 from coord.client.log import LOG
 from coord.client.recipes.bridge import run_to_end, settle
 from coord.client.recipes.jobs.run import BlockingRun
@@ -63,6 +64,7 @@ class BlockingSupervisor:
         self._driver: BlockingDriver = session._holder.driver
         self._slots = Slots(grace)
         self._pool = _Pool()
+        self._perform = _perform
 
     @checked
     def queue(
@@ -120,6 +122,7 @@ class BlockingSupervisor:
         exception from a signal handler, such as Ctrl-C, hands all work over to other processes at once.
         """
         portal = self._driver.portal
+        self._perform = in_these_blocks(_perform)
         try:
             run_to_end(portal, partial(self._serve, portal))
         except ThreadsStuck as error:
@@ -172,7 +175,7 @@ class BlockingSupervisor:
             held = owned._held
             loop = self._slots.loop
             twin = HeldByThread(self._driver, held)
-            outcome = self._pool.submit(partial(_perform, self._driver, work, kind(twin)))
+            outcome = self._pool.submit(partial(self._perform, self._driver, work, kind(twin)))
             ended = loop.event()
             outcome.add_done_callback(lambda _: self._driver.post(ended.set))
             self._slots.timer.when_stuck(held, ended.set)
