@@ -10,7 +10,6 @@ import ast
 import asyncio
 import random
 import re
-import selectors
 import ssl
 import sys
 import tomllib
@@ -32,8 +31,6 @@ OF_OBJECTS = {
     "_log_destroy_pending",
     "_ALLOW_DETERMINISTIC_SCHEDULING",
     "_r",
-    "_scheduled",
-    "_selector",
 }
 """All private attributes that the source uses on objects of libraries, Python's own included. Each has a test below."""
 DOCUMENTED = {
@@ -140,16 +137,6 @@ def test_pytest_knows_the_fixtures_of_a_test(request: pytest.FixtureRequest) -> 
 def test_a_task_of_asyncio_has_a_switch_for_its_warning() -> None:
     async def main() -> None:
         assert asyncio.current_task()._log_destroy_pending is True
-
-    asyncio.run(main())
-
-
-def test_the_loop_of_asyncio_lists_its_timers_and_its_sockets() -> None:
-    async def main() -> None:
-        loop = asyncio.get_running_loop()
-        assert loop.call_later(60, print) in loop._scheduled
-        assert loop.call_soon(int) in loop._ready
-        assert isinstance(loop._selector, selectors.BaseSelector)
 
     asyncio.run(main())
 

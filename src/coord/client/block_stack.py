@@ -60,7 +60,7 @@ class BlockStack[Block: Stacked]:
         blocks, picked, trouble = self._known
         if len(blocks) <= _TOP:
             return [block for block in blocks if block.counts]
-        found = list(dict.fromkeys(picked + blocks[-_TOP:]))
+        found = picked + blocks[-_TOP:]
         if trouble is BlockStack._trouble and all(block.counts for block in found):
             return found
         trouble = BlockStack._trouble
@@ -75,7 +75,8 @@ class BlockStack[Block: Stacked]:
         blocks, picked, trouble = self._known
         if len(blocks) <= _TOP:
             blocks, picked, trouble = tuple(checked), (), BlockStack._trouble
-        if len(blocks) >= _TOP and (buried := blocks[-_TOP]) not in picked:
+        if len(blocks) >= _TOP:
+            buried = blocks[-_TOP]
             buried.is_buried = True
             if buried.needs_own_check or all(block.session != buried.session for block in picked):
                 picked += (buried,)
@@ -90,7 +91,8 @@ class BlockStack[Block: Stacked]:
         elif old in blocks:
             at = blocks.index(old)
             blocks = blocks[:at] + blocks[at + 1 :]
-        return self._with(blocks, picked, None if old in picked else trouble, hidden)
+        is_pick_stale = old in picked or (len(blocks) >= _TOP and blocks[-_TOP] in picked)
+        return self._with(blocks, picked, None if is_pick_stale else trouble, hidden)
 
     def without(self, is_dropped: Callable[[Block], bool]) -> Self:
         """Return a stack that lacks some of the blocks that writes must check."""
