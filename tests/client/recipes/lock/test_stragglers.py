@@ -168,7 +168,7 @@ def test_another_item_of_the_queue_is_another_lock(client):
             return can_write(client)
 
     with client.session() as session:
-        assert not left_behind_by(queue.claim(session))(work)
+        assert not left_behind_by(queue.claim(session, attempts=1))(work)
 
 
 def test_a_thread_with_a_permit_of_its_own_is_free_of_its_starter(client):
