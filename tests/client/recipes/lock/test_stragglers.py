@@ -14,7 +14,9 @@ import pytest
 import trio
 
 import coord
+from coord.client import requests
 from coord.client.default_fence import in_these_blocks
+from coord.client.recipes.fenced_steps import fenced_writer
 from coord.errors import FenceLost, LeadershipLost, LockLost, OwnershipLost
 from tests.client.recipes.async_rig import run_scenario
 from tests.client.recipes.blocking_rig import a_client, served, wait_until
@@ -405,3 +407,75 @@ def test_a_cancelled_block_refuses_the_job_of_the_default_pool(client):
         return await job, await asyncio.to_thread(can_write, client)
 
     assert asyncio.run(main()) == (False, True)
+
+
+def test_a_generator_that_is_left_early_has_not_failed(client):
+    def rows():
+        with client.lock("a"):
+            yield contextvars.copy_context()
+
+    generator = rows()
+    started_inside = next(generator)
+    generator.close()
+    assert started_inside.run(can_write, client)
+
+
+def test_acquiring_a_lost_lock_again_leaves_its_stragglers_refused(clients):
+    client, other = clients
+    lock = client.lock("a")
+    first = lock.acquire()
+    straggler = contextvars.copy_context()
+    lose(first, other)
+    lock.acquire()
+    assert can_write(client)
+    lock.release()
+    with suppress(LockLost):
+        pool = ThreadPoolExecutor(1)
+        pool.submit(first.release).result()
+    pool.shutdown()
+    assert not straggler.run(can_write, client)
+
+
+def test_the_loss_of_a_buried_lock_refuses_the_next_write(clients):
+    client, other = clients
+    with suppress(LockLost), ExitStack() as stack:
+        locks = [stack.enter_context(client.lock(f"l{number}")) for number in range(12)]
+        outcomes = [can_write(client)]
+        lose(locks[1], other)
+        outcomes.append(can_write(client))
+    assert outcomes == [True, False]
+
+
+def test_work_that_begins_again_leaves_no_callback_on_its_partition(client):
+    supervisor = client.supervisor()
+    seen = []
+
+    def work(partition):
+        seen.append(partition._held.inner._on_end)
+        seen.append(partition._held._block.note_end_of_lock)
+        supervisor.stop()
+
+    supervisor.partitions("g", ["p"], work)
+    supervisor.run()
+    assert seen[1] not in seen[0]
+
+
+@pytest.mark.parametrize("is_normal", [False, True])
+def test_a_write_of_a_barrier_that_the_end_of_its_block_overtakes(is_normal):
+    """The write has its fence already when the key is deleted, so the cluster refuses it."""
+
+    async def scenario(node, _, opened):
+        client = opened[0]
+        with suppress(OSError):
+            async with client.lock("a") as lock:
+                steps = fenced_writer(client._driver)(requests.delete(b"k", False, None, False))
+                next(steps)
+                if not is_normal:
+                    raise OSError
+        again = steps.throw(FenceLost("", lock.key, lock.fence))
+        with nullcontext() if is_normal else pytest.raises(LockLost, match="unfenced"):
+            await client._driver.send(again.request, None)
+        with pytest.raises(FenceLost):
+            steps.throw(FenceLost("", b"other", 1))
+
+    run_scenario(scenario)
