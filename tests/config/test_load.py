@@ -129,6 +129,7 @@ def test_unknown_environment_variables_are_reported() -> None:
         "COORD_WATCH_KEY": "k",
         "COORD_CLIENT_NAME": "c",
         "COORD_LOCK_KEY": "l",
+        "COORD_DEFAULT_FENCE": "f",
         "COORD_NAME": "n",
         "COORD_USER": "alice",
         "COORD_PASSWORD": "secret",

@@ -12,9 +12,11 @@ from subprocess import DEVNULL
 from coord.cli.flags import Parsed
 from coord.cli.global_flags import cluster_errors
 from coord.cli.guardian.launcher import CommandExit, GuardedCommand, check_executable
+from coord.cli.guardian.process import FENCE_VARIABLE
 from coord.cli.stdio import report_ignored
 from coord.client.recipes.lock.lock import BlockingOwnership
 from coord.client.recipes.session import BlockingSession
+from coord.client.sync import for_commands
 from coord.command_base.errors import CommandError
 from coord.errors import LockLost
 from coord.text.quoting import quote
@@ -51,9 +53,23 @@ def split_command(line: Parsed, count: int) -> tuple[Sequence[str], Sequence[str
     return line.words[:count], line.words[count:]
 
 
-def environ_under(lock: BlockingOwnership) -> dict[str, str]:
-    """Return the environment for a child command, with the key and the fencing token of `lock` added."""
-    return {**os.environ, "COORD_LOCK_KEY": os.fsdecode(lock.key), "COORD_LOCK_REV": str(lock.fence)}
+def mark_of(key: bytes, token: int) -> str:
+    """Return a short word that tells one holder from others. A key ends with its lease's id, and may be very long."""
+    return f"{key[-16:].hex()}.{token}"
+
+
+def default_fence_of(lock: BlockingOwnership) -> str:
+    """Return what `fence_flag.py` needs to fence a script's writes with `lock`, or "" if that lock does not fence."""
+    if not lock._held.contender.fences_by_default:
+        return ""
+    cluster_id, namespace, endpoints = for_commands.place_of(lock)
+    return " ".join(["", mark_of(lock.key, lock.fence), str(cluster_id), namespace.encode().hex(), *endpoints])
+
+
+def environ_under(lock: BlockingOwnership, default_fence: str) -> dict[str, str]:
+    """Return the environment for a child command, with the key, the token and the default fence of `lock` added."""
+    own = {"COORD_LOCK_KEY": os.fsdecode(lock.key), "COORD_LOCK_REV": str(lock.fence), FENCE_VARIABLE: default_fence}
+    return {**os.environ, **own}
 
 
 def run_guarded(
@@ -62,6 +78,7 @@ def run_guarded(
     lock: BlockingOwnership | None,
     *,
     awaits_leftovers: bool,
+    default_fence: str = "",
     has_stdin: bool = True,
     signals: ExitStack | None = None,
     before_sigterm: Callable[[], float] | None = None,
@@ -78,7 +95,7 @@ def run_guarded(
     `on_failure` is called as soon as the command itself has failed, unless the lock was lost first. Processes that the
     command started may still be running then.
     """
-    environ = dict(os.environ) if lock is None else environ_under(lock)
+    environ = dict(os.environ) if lock is None else environ_under(lock, default_fence)
     stdin = None if has_stdin else DEVNULL
     guarded = GuardedCommand(
         command, environ, lock, session._holder.lease_deadline, stdin, awaits_leftovers=awaits_leftovers

@@ -11,7 +11,7 @@ from collections.abc import Callable, Sequence
 from subprocess import CalledProcessError
 from typing import IO, Final, Self, cast
 
-from coord.cli.guarded_command import environ_under
+from coord.cli.guarded_command import default_fence_of, environ_under
 from coord.cli.guardian.launcher import BackgroundCommand, CannotRun, CommandExit, GuardianFailed, cannot_run
 from coord.cli.guardian.process import TAIL_BYTES
 from coord.client.log import LOG
@@ -80,7 +80,7 @@ class ItemCommand:
             raise CalledProcessError(ended.exit_code, self._command[0])
 
     def _run(self, item: BlockingItem) -> CommandExit:
-        environ = environ_under(item) | {"COORD_QUEUE_ATTEMPT": str(item.attempt)}
+        environ = environ_under(item, default_fence_of(item)) | {"COORD_QUEUE_ATTEMPT": str(item.attempt)}
         # The item's value is passed in a file and not through a pipe. If this process were killed while writing to a
         # pipe, the command would see end of file and mistake half the value for all of it.
         with _unnamed_file() as stdin, _ErrorTail() as tail:

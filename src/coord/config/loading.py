@@ -54,6 +54,7 @@ _CLIENT_VARIABLES: Final = frozenset(
         "PASSWORD",
         "INSECURE_SKIP_TLS_VERIFY",
         "CLIENT_NAME",
+        "DEFAULT_FENCE",
         "LOCK_KEY",
         "LOCK_REV",
         "ONCE_ID",

@@ -51,6 +51,9 @@ _FILTER_S = 600.0
 They normally exit by themselves once the pipe's writers are gone."""
 _UNKILLABLE_S = 5.0
 """Give up on a process that survives SIGKILL for this long. It belongs to another user, or is stuck in the kernel."""
+FENCE_VARIABLE = "COORD_DEFAULT_FENCE"
+"""Tells the command's writes which lock fences them. If it begins with a space, the guardian puts its session and the
+time in front. Otherwise it belongs to a lock further out."""
 TAIL_BYTES = 4096
 _PIPE_BYTES_MAX = 1 << 20
 """One read of this size empties a pipe."""
@@ -606,6 +609,8 @@ def main(arguments: list[str]) -> None:
     for number in (control, report):
         os.set_inheritable(number, False)
     restore_locale()
+    if (fence := os.environ.get(FENCE_VARIABLE, "")).startswith(" "):
+        os.environ[FENCE_VARIABLE] = f"{os.getsid(0)} {time.clock_gettime(_CLOCK)}{fence}"
     woken = _catch_signals()
     # Get everything that the guardian needs before the command starts. A limit on threads would otherwise end the
     # guardian, and leave the command running.

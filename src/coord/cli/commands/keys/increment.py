@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 
 from coord.cli.command import Command
-from coord.cli.fence_flag import FENCE, fence_of
+from coord.cli.fence_flag import FENCE, WriteFence
 from coord.cli.flags import Flag, Parsed, plain_int, refuse_extra_arguments, seconds_value
 from coord.cli.global_flags import Settings
 from coord.cli.signals import ttl_of
@@ -18,10 +18,10 @@ def _increment(line: Parsed, settings: Settings) -> None:
         raise bad_arguments("increment needs a key that is not empty", "coord increment <key> [--by N] [--ttl SECONDS]")
     refuse_extra_arguments(line, 1, "give one key, and the amount with --by, such as --by=5 or --by=-5")
     ttl_s = ttl_of(line) if "ttl" in line.given else None
-    fence = fence_of(line)
+    fencing = WriteFence(line)
     # S18: if the answer is lost, the client sends the write again and gets the stored answer. A script could not
     # recover by itself, because the counter's value does not show whose increments it contains.
-    with settings.client(exactly_once=True) as client:
+    with settings.client(exactly_once=True) as client, fencing.through(client) as fence:
         number = client.increment(os.fsencode(line.words[0]), line.number("by"), ttl=ttl_s, fence=fence)
     show(b"%d\n" % number)
 

@@ -13,6 +13,7 @@ from coord.cli.command import Command
 from coord.cli.commands.keys.delete import DELETE_FLAGS, confirm_deletes, parse_delete
 from coord.cli.commands.keys.get import GET_FLAGS, parse_get
 from coord.cli.commands.keys.put import PUT_FLAGS, parse_put
+from coord.cli.fence_flag import FENCE, WriteFence
 from coord.cli.flags import Flag, Parsed, parse, plain_int
 from coord.cli.global_flags import Settings
 from coord.cli.stdin import Lines
@@ -20,6 +21,7 @@ from coord.cli.stdio import report_ignored, show
 from coord.client import op
 from coord.client.txn import Compare, Operation
 from coord.command_base.errors import EXIT_INPUT, SHOWN_MAX, CommandError, bad_arguments
+from coord.protocol.ops import Op
 from coord.text.quoting import quote, unquote
 from coord.types import CompareResult, CompareTarget
 
@@ -232,11 +234,13 @@ def read_transaction(
 def _txn(line: Parsed, settings: Settings) -> None:
     if line.words:
         raise bad_arguments("txn command does not accept argument", "the transaction is read from standard input")
+    fencing = WriteFence(line)
     printer = settings.printer("txn")
     prompt = show if line.on("interactive") else lambda _: None
     when, then, orelse = read_transaction(prompt, is_confirmed=line.on("yes"))
-    with settings.writer() as client:
-        response = client.txn(when=when, then=then, orelse=orelse)
+    changes_keys = any(one.code is not Op.RANGE for one in (*then, *orelse))
+    with settings.writer() as client, fencing.through(client, changes_keys=changes_keys) as fence:
+        response = client.txn(when=when, then=then, orelse=orelse, fence=fence)
     show(printer.txn(response))
 
 
@@ -262,6 +266,9 @@ txn = Command(
 
     As in 'coord del', a del with two arguments needs --range. A del of every key asks for confirmation if the
     transaction is typed on a terminal. Otherwise it needs --yes, on its own line or as a flag of this command.
+
+    Under a lock that is lost, neither part runs, and the exit status is 1. A transaction without a put or a del is
+    fenced only with --fence.
     """,
     examples="""
     coord txn -i                             # asks for each part
@@ -270,5 +277,6 @@ txn = Command(
     flags=(
         Flag("interactive", "Prompt for each of the three parts of the transaction.", short="i"),
         Flag("yes", "Do not ask for confirmation if a del has an empty key that means every key."),
+        FENCE,
     ),
 )

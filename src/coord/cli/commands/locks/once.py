@@ -12,7 +12,7 @@ from typing import Final, cast
 from coord.cli.command import Command
 from coord.cli.flags import Flag, Parsed, duration_value, text_value
 from coord.cli.global_flags import Settings, cluster_errors
-from coord.cli.guarded_command import Stopped, run_guarded
+from coord.cli.guarded_command import Stopped, default_fence_of, run_guarded
 from coord.cli.guardian.launcher import GuardianFailed, check_executable
 from coord.cli.signals import TTL, Interrupted, interrupted_waiting, interruptible, ttl_of
 from coord.cli.stdio import show_message
@@ -65,7 +65,13 @@ def _once(line: Parsed, settings: Settings) -> None:
                 os.environ["COORD_ONCE_ID"] = run.id
                 try:
                     ended = run_guarded(
-                        command, session, run, awaits_leftovers=True, signals=signals, on_failure=stop_timer
+                        command,
+                        session,
+                        run,
+                        awaits_leftovers=True,
+                        default_fence=default_fence_of(run),
+                        signals=signals,
+                        on_failure=stop_timer,
                     )
                 except GuardianFailed:
                     # The command has not run, so the next caller may run it, even with `--at-most-once`.
@@ -138,7 +144,8 @@ once = Command(
     that is skipped for that reason, or because it matches no scheduled time, prints a message and exits with 0.
 
     Runs of the same job never overlap. The command is supervised as with 'coord lock', with the fencing token in
-    COORD_LOCK_REV. COORD_ONCE_ID has the id or the start of the period. 'coord runs' shows the last runs.
+    COORD_LOCK_REV. Its writes to coord are fenced, except with --at-most-once. COORD_ONCE_ID has the id or the start of
+    the period. 'coord runs' shows the last runs.
     """,
     examples="""
     coord once report --every 1h -- ./report.sh     # in the crontab of every host
