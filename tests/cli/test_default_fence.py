@@ -202,6 +202,15 @@ def test_outside_a_lock_a_write_makes_no_further_request(endpoint: str, monkeypa
     assert [request.is_write for _, request, _ in sent] == [False, True]
 
 
+def test_outside_a_lock_a_write_does_not_load_the_guardian(endpoint: str) -> None:
+    environ = clean_environ(PYTHONPATH=str(SOURCE), PYTHONPROFILEIMPORTTIME="1", COORD_ENDPOINTS=endpoint, **PATIENT)
+    done = subprocess.run([*PROGRAM, "put", "k", "1"], env=environ, capture_output=True, text=True, check=True)
+    # A command that has to wait loads everything, so look only at what came before the client.
+    before, client_module, _ = done.stderr.partition("coord.client.sync.client")
+    assert client_module
+    assert "coord.cli.guardian" not in before
+
+
 @pytest.mark.parametrize(
     ("holder", "before", "status"),
     [

@@ -10,11 +10,10 @@ import re
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import Final
 
 from coord.cli.flags import Flag, Parsed
 from coord.cli.guarded_command import mark_of
-from coord.cli.guardian.process import FENCE_VARIABLE
 from coord.client.fence import Fence, KeyFence
 from coord.client.sync import for_commands
 from coord.client.sync.client import BlockingClient
@@ -23,6 +22,8 @@ from coord.errors import FenceLost
 from coord.protocol.cluster_ids import is_related
 from coord.text.quoting import quote
 
+_VARIABLE: Final = "COORD_DEFAULT_FENCE"
+"""The guardian's `FENCE_VARIABLE`. Importing it would slow down each write outside a lock."""
 FENCE: Final = Flag(
     "fence",
     "Write only if the lock that this command runs under is still held, or else exit with 1. That is the default "
@@ -30,12 +31,13 @@ FENCE: Final = Flag(
 )
 
 
-class _Lock(NamedTuple):
+class _Lock:
     """The lock that fences this process by default. The key of `fence` includes the lock's namespace."""
 
-    fence: KeyFence
-    cluster_id: int
-    endpoints: list[str]
+    def __init__(self, fence: KeyFence, cluster_id: int, endpoints: list[str]) -> None:
+        self.fence = fence
+        self.cluster_id = cluster_id
+        self.endpoints = endpoints
 
     def is_in_cluster_of(self, client: BlockingClient) -> bool:
         """Return whether `client` writes to this lock's cluster."""
@@ -89,10 +91,10 @@ def _fence_in_variables() -> KeyFence | None:
 
 
 def _default_lock() -> _Lock | None:
-    if FENCE_VARIABLE not in os.environ or (fence := _fence_in_variables()) is None:
+    if _VARIABLE not in os.environ or (fence := _fence_in_variables()) is None:
         return None
     try:
-        session, began_s, mark, cluster_id, namespace, *endpoints = os.environ[FENCE_VARIABLE].split(" ")
+        session, began_s, mark, cluster_id, namespace, *endpoints = os.environ[_VARIABLE].split(" ")
         # A nested command of 2.0 names its own lock in the other two variables, and passes this one on unchanged.
         if mark != mark_of(fence.key, fence.fence) or not _is_in_session(int(session), float(began_s)):
             return None
