@@ -115,7 +115,7 @@ def test_a_transaction_that_only_reads_is_fenced_only_on_request(lost: Variables
     assert (status, "fence lost" in stderr) == (1, True)
 
 
-@pytest.mark.parametrize("namespace", ["shop/", "other/"])
+@pytest.mark.parametrize("namespace", ["shop/", "other/", ""])
 def test_a_full_transaction_is_still_fenced(endpoint: str, client: BlockingClient, namespace: str) -> None:
     full = 'mod("x") = "0"\n' * MAX_TXN_OPS_DEFAULT + "\nput k 1\n\n\n"
     with held(endpoint) as variables:
