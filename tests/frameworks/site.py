@@ -179,6 +179,29 @@ class Site(ExitStack):
         self.check_turns("invoice8", 2)
         assert len(set(self.noted("invoice8", "begin"))) == 2, "one process did all the work, so the step shows nothing"
 
+    def check_former_holders(self, call: Callable[[str, str], object], *losers: str, later: str = "bystand") -> None:
+        """Check that the work of a failed block, and that of each function that loses its lock, is refused.
+
+        `call` begins a function of `late.py` with a name. After each former holder, other work must write.
+        """
+        for function in (*losers, "fail"):
+            name, count = f"former-{function}", 2 if function == "fail" else 1
+            self.close_gate()
+            call(function, name)
+            self._wait_for_notes(name, count, "begin")
+            if function != "fail":
+                self.client.delete(self.client.holder(name).key)
+            with self.client.lock(name, wait=WAIT_S):
+                self.open_gate()
+                self._wait_for_notes(name, count, "refused", "wrote")
+            assert self.client.get(f"late/{name}") is None, f"the work of {function} writes under the next holder"
+            call(later, name := f"after-{function}")
+            self._wait_for_notes(name, 2, "refused", "wrote")
+            assert not self.noted(name, "refused"), f"other work is refused after {function}"
+
+    def _wait_for_notes(self, name: str, count: int, *events: str) -> None:
+        self.wait_until(lambda: sum(len(self.noted(name, one)) for one in events) == count, f"{name} notes {events}")
+
     def check_turns(self, name: str, acknowledged: int) -> None:
         """Check that the holders have never overlapped, and that each acknowledged update is there."""
         holders = self.noted(name, "begin")

@@ -93,6 +93,13 @@ class Web:
             self._site.check_hand_over(send)
             assert [connection.getresponse().status for connection in connections] == [200, 200]
 
+    def check_former_holders(self, *losers: str, later: str = "bystand") -> None:
+        """The work of a former holder is refused, and later requests to its process write."""
+        with ExitStack() as stack:
+            self._site.check_former_holders(
+                lambda view, name: stack.enter_context(closing(self.send(f"/{view}/{name}"))), *losers, later=later
+            )
+
     def check_refusals(self, *views: str) -> None:
         """A taken lock gives 409 and holds up no other name. An outage gives 503, and leaves no harm."""
         paths = [f"{view}/1" for view in views]
@@ -141,6 +148,24 @@ def django_asgi(site: Site) -> None:
     site.open_gate()
     assert web.post("/thread/9") == 200, "a dropped request keeps the lock"
     assert len(site.noted("invoice9", "end")) == 2
+
+
+def django_fences(site: Site) -> None:
+    """Django refuses the work of a former holder, and serves later requests in the same process and thread."""
+    for name, line in (
+        ("one-wsgi", "gunicorn --bind 127.0.0.1:8000 'django.core.wsgi:get_wsgi_application()'"),
+        ("one-asgi", "uvicorn --port 8000 --factory django.core.asgi:get_asgi_application"),
+    ):
+        Web(site, name, line, **DJANGO).check_former_holders("hold", "awaits_thread")
+        site.clear()
+
+
+def fastapi_fences(site: Site) -> None:
+    """FastAPI's plain handlers and background tasks are refused after a loss, and later ones write."""
+    for later in ("bystand", "later"):
+        web = Web(site, f"fastapi-{later}", "uvicorn --port 8000 late_api:app")
+        web.check_former_holders("plain", "background", "hold", later=later)
+        site.clear()
 
 
 def command(site: Site) -> None:
@@ -231,6 +256,14 @@ def celery(site: Site) -> None:
     site.check_turns("feed", sent["import_feed"] - skipped())
 
 
+def celery_fences(site: Site) -> None:
+    """Celery's pool of threads refuses the work of a former holder, and runs later tasks in the same thread."""
+    site.launch("threads", "celery --app late_tasks worker --pool threads --concurrency 1")
+    site.check_former_holders(
+        lambda task, name: site.run(f"celery --app late_tasks call {task} -a '[\"{name}\"]'"), "hold"
+    )
+
+
 def beat(site: Site) -> None:
     """One of three hosts runs beat, also through a failover, and another takes over when that host dies."""
     line = line_of_page("coord lock beat")
@@ -294,4 +327,18 @@ def free(site: Site) -> None:
     assert is_lost
 
 
-ALL = django_wsgi, django_asgi, command, uwsgi, gunicorn, celery, beat, alembic, pytest, free
+ALL = (
+    django_wsgi,
+    django_asgi,
+    django_fences,
+    fastapi_fences,
+    command,
+    uwsgi,
+    gunicorn,
+    celery,
+    celery_fences,
+    beat,
+    alembic,
+    pytest,
+    free,
+)

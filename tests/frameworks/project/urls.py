@@ -1,6 +1,9 @@
 import asyncio
 
+import late
 import work
+from asgiref.sync import sync_to_async
+from cluster import client
 from django.db import transaction
 from django.http import HttpResponse
 from django.urls import path
@@ -29,7 +32,24 @@ async def in_thread(request, number):
         return await view
 
 
+def view_of(function):
+    def view(request, name):
+        function(name)
+        return HttpResponse()
+
+    return view
+
+
+@transaction.non_atomic_requests
+async def awaits_thread(request, name):
+    async with client.lock(name):
+        await sync_to_async(late.write)(name)
+    return HttpResponse()
+
+
 urlpatterns = [
+    *(path(f"{one.__name__}/<name>", view_of(one)) for one in (late.fail, late.hold, late.bystand)),
+    path("awaits_thread/<name>", awaits_thread),
     path("thread/<int:number>", in_thread),
     path("class/<int:number>", class_views.Invoice.as_view()),
     path("invoice/<int:number>", views.invoice),
