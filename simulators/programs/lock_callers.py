@@ -165,7 +165,8 @@ class LockCaller:
         acquisition = context._begin(context._terms, Asker(use.task, is_acquire=True))
         lock = context._kind(await acquisition.__aenter__())
         try:
-            await self._hold(use, lock)
+            with lock._held.as_block(self._client._driver):
+                await self._hold(use, lock)
         finally:
             # A thread need not release a lock that it has lost.
             if not use.is_lost:
@@ -183,8 +184,8 @@ class LockCaller:
             if use.kind in ("lock", "write", "lead"):
                 name = draw.choice(use.names)
                 token = tokens_of(lock)[name]
-                # Half of the blocks rely on the default fence, which `acquire` does not give.
-                fence = lock if use.is_acquire or token % 2 else None
+                # Half of the blocks rely on the default fence.
+                fence = lock if token % 2 else None
                 await self._client.put("effect/" + name, b"%d" % token, fence=fence)
             if use.is_acquire and draw.random() < 0.3:
                 use.is_broken = True
