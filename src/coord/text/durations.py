@@ -50,6 +50,21 @@ def duration_ns(text: str, quote: Callable[[str], str] = repr) -> int:
     return -total_ns if text.startswith("-") else total_ns
 
 
+def iso_duration_s(text: str) -> float:
+    """Parse a duration of ISO 8601, such as `PT30S` or `P1DT12H`. As in pydantic, a month is 30 days, and a year 365.
+
+    Raises `ValueError`.
+    """
+    date, time = ("".join(f"(?:([0-9]+(?:[.][0-9]+)?){unit})?" for unit in units) for units in ("YMWD", "HMS"))
+    found = re.fullmatch(f"([-+]?)P(?=.){date}(?:T(?=.){time})?", text)
+    if found is None:
+        raise ValueError(f"{text!r} is no duration of ISO 8601")
+    sign, *counts = found.groups(default="0")
+    units_s = *(86_400 * days for days in (365, 30, 7, 1)), 3600, 60, 1
+    seconds = sum(float(count) * unit_s for count, unit_s in zip(counts, units_s, strict=True))
+    return -seconds if sign == "-" else seconds
+
+
 def duration_text(ms: int) -> str:
     """Format a setting exactly, so that it can be parsed back: in the largest unit that leaves a whole number."""
     for unit in ("h", "m", "s"):

@@ -1,41 +1,31 @@
 """Typed settings, built from the keys below a prefix and updated when those keys change.
 
-`Schema` converts the keys into an object of the program's own class. attrs classes and dataclasses do not check the
-types that they declare, so `convert` does. Models of pydantic validate themselves. `SettingsLoader` keeps the last
-valid object, and saves its keys in a `CacheFile` for starting during an outage.
+`schema/` converts the keys into an object of the program's own class. `SettingsLoader` keeps the last valid object, and
+saves its keys in a `CacheFile` for starting during an outage.
 """
 
 from __future__ import annotations
 
 import json
 import os
-import sys
-from collections.abc import Mapping, Sequence, Set
-from contextlib import AbstractAsyncContextManager, AbstractContextManager, suppress
-from dataclasses import is_dataclass
-from inspect import Parameter, formatannotation, signature
+from collections.abc import Collection, Mapping
+from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from os import PathLike
 from pathlib import Path
-from types import UnionType
 from typing import (
     TYPE_CHECKING,
-    Any,
     Final,
-    Literal,
     Self,
-    Union,
-    get_args,
-    get_origin,
-    get_type_hints,
 )
 
-from attrs import frozen, has
+from attrs import frozen
 
 from coord.client.core.retry import is_outage
 from coord.client.driver import Driver
 from coord.client.log import LOG, show
 from coord.client.recipes.cache.contents import CATCH_UP_S, CachedRange
 from coord.client.recipes.cache.informer import BlockingInformer, Informer
+from coord.client.recipes.schema.keys import Schema
 from coord.client.txn import Key, key_bytes
 from coord.files.atomic_file import write_atomically
 from coord.loops.loop import Nursery
@@ -45,113 +35,8 @@ if TYPE_CHECKING:
     from coord.client.sync.driver import BlockingDriver
 
 
-_PYDANTIC_METHOD: Final = "model_validate"
-"""A pydantic model is recognized by this method, so that coord need not import or depend on pydantic."""
-_CONCRETE: Final[dict[Any, type]] = {Sequence: tuple, Mapping: dict, Set: frozenset}
 _TYPO_LETTERS_MIN: Final = 4
 """Shorter names often differ in one letter on purpose, as `rps` and `qps` do."""
-
-
-class Schema[Model]:
-    """Describes a settings class by the parameters of its constructor, whose types are in `hints`."""
-
-    def __init__(self, kind: type[Model]) -> None:
-        self._kind = kind
-        self._validates_itself = hasattr(kind, _PYDANTIC_METHOD)
-        self._parameters = {
-            name: one
-            for name, one in signature(kind).parameters.items()
-            if one.kind not in (Parameter.VAR_POSITIONAL, Parameter.VAR_KEYWORD)
-        }
-        if not self._parameters:
-            raise TypeError(
-                f"{kind.__name__} cannot hold settings, because its constructor takes no arguments: make it a "
-                "dataclass, or an attrs or pydantic class"
-            )
-        # Resolve the annotations in the namespace of the class's module. The `__init__` that attrs generates does not
-        # have that module's globals.
-        known = {} if self._validates_itself else get_type_hints(kind.__init__, vars(sys.modules[kind.__module__]))
-        self.hints = {name: known.get(name, one.annotation) for name, one in self._parameters.items()}
-
-    def build(self, found: Mapping[str, Any]) -> Model:
-        """Construct the settings class from the values in `found`. Raises `ValueError`, which names the bad argument.
-
-        Names that the class does not take are ignored, because they may be meant for another release of the program.
-        """
-        given = {name: found[name] for name in self._parameters if name in found}
-        if not self._validates_itself:
-            for name, one in self._parameters.items():
-                if name not in given and one.default is one.empty:
-                    raise ValueError(f"{name} is missing")
-            given = {name: self._converted(name, value) for name, value in given.items()}
-        try:
-            return self._kind(**given)
-        except Exception as error:
-            raise ValueError(_reason(error)) from error
-
-    def _converted(self, name: str, value: Any) -> Any:
-        try:
-            return convert(value, self.hints[name])
-        except ValueError as error:
-            raise ValueError(f"{name}: {error}") from None
-
-
-def convert(found: Any, kind: Any) -> Any:
-    """Convert the decoded JSON value `found` to the declared type `kind`. Raises `ValueError` if it does not fit."""
-    kind = getattr(kind, "__supertype__", kind)  # unwrap a `NewType`
-    origin = get_origin(kind) or kind
-    inner = get_args(kind)
-    if origin in (Any, Parameter.empty) or (type(found) is origin and not inner):
-        return found
-    if origin is Literal and any(found == one and type(found) is type(one) for one in inner):
-        return found
-    if origin in (Union, UnionType):
-        if type(found) in inner:
-            return found
-        for one in inner:
-            with suppress(ValueError):
-                return convert(found, one)
-    elif isinstance(origin, type):
-        with suppress(TypeError, ArithmeticError, AttributeError):
-            return _as_class(found, _CONCRETE.get(origin, origin), inner)
-    raise ValueError(f"{found!r:.100} is not a valid {formatannotation(kind, getattr(kind, '__module__', None))}")
-
-
-def _as_class(found: Any, kind: type, inner: tuple[Any, ...]) -> Any:
-    """Convert `found` to the class `kind`, whose type arguments are `inner`.
-
-    Raises `ValueError` for an invalid value, and an error such as `TypeError` if the value has the wrong shape.
-    """
-    if isinstance(found, list) and kind in (list, tuple, set, frozenset):
-        is_homogeneous = kind is not tuple or ... in inner or not inner
-        kinds = (inner or (Any,))[:1] * len(found) if is_homogeneous else inner
-        if len(kinds) != len(found):
-            raise TypeError
-        return kind(map(convert, found, kinds))
-    if isinstance(found, dict) and kind is dict:
-        key_kind, value_kind = inner or (Any, Any)
-        return {convert(key, key_kind): convert(value, value_kind) for key, value in found.items()}
-    if kind is float and type(found) is int:
-        return float(found)
-    if kind.__module__ == "builtins":
-        # Never convert by calling a builtin type, which would accept wrong values: `bool("no")` is True.
-        raise TypeError
-    if has(kind) or is_dataclass(kind) or hasattr(kind, _PYDANTIC_METHOD):
-        if not isinstance(found, dict):
-            raise TypeError
-        return Schema(kind).build(found)
-    return getattr(kind, "fromisoformat", kind)(found)
-
-
-def _reason(error: Exception) -> str:
-    """Return a one-line reason from the exception that a settings class's constructor raised."""
-    # An error with an `errors` method is taken for pydantic's `ValidationError`. Report only the first problem that it
-    # lists.
-    if callable(errors := getattr(error, "errors", None)):
-        first = errors()[0]
-        return ": ".join((*map(str, first["loc"]), first["msg"]))
-    # Use only the first argument, because the validators of attrs pass the field and the value as further ones.
-    return str(error.args[0]) if error.args else type(error).__name__
 
 
 @frozen
@@ -172,6 +57,13 @@ class CacheFile:
                 pairs = ((self.prefix + _bytes(name), _bytes(value)) for name, value in values.items())
                 return {key: KeyValue(key, Revision(0), Revision(0), 0, LeaseId(0), value) for key, value in pairs}
         raise ValueError(f"the file does not contain the settings under the prefix {_text(self.prefix)}")
+
+    def keys(self) -> Collection[bytes]:
+        """Return the saved keys, or none if the file cannot be read."""
+        try:
+            return self.read().keys()
+        except OSError, ValueError, RecursionError:
+            return ()
 
     def write(self, pairs: Mapping[str, KeyValue]) -> None:
         """Replace the file if it differs. A failure is logged, because the settings work without the file."""
@@ -274,13 +166,14 @@ class SettingsLoader[Model]:
 
     def _report_typos(self, kvs: Mapping[bytes, KeyValue]) -> None:
         """Warn once of each key that is no field, but a typo of one. Other keys may be for another class or release."""
-        fields = self._schema.hints
         keys = set(kvs)
         for key in sorted(keys - self._checked_keys):
             name = key.removeprefix(self.prefix).decode(errors="backslashreplace")
-            if name in fields or "/" in name or not name.isprintable():
+            known = self._schema.names_beside(name)
+            if name in known or not name.isprintable():
                 continue
-            if meant := next((field for field in fields if is_typo(name, field)), None):
+            last = name.rpartition("/")[2]
+            if meant := next((one for one in known if is_typo(last, one.rpartition("/")[2])), None):
                 show(
                     f"the key {self.prefix_text}{name} is ignored, because {self._class_name} has no such field: did "
                     f"you mean {self.prefix_text}{meant}?"
@@ -292,8 +185,14 @@ class SettingsLoader[Model]:
             return
         # Save every key that could be a setting, not only those that this class uses. A process with another class,
         # such as the next release, may share the file, and would silently use its default for a missing name.
-        named = ((key.removeprefix(self.prefix).decode(errors="replace"), pair) for key, pair in kvs.items())
-        if (pairs := {name: pair for name, pair in named if name.isidentifier()}) != self._saved:
+        # Other keys below the prefix may be anything, so of those only the ones that some class reads are saved.
+        shared = self._file.keys()
+        pairs = {
+            name: pair
+            for name, pair in self._by_name(kvs).items()
+            if name.isidentifier() or pair.key in shared or self._schema.reads(name)
+        }
+        if pairs != self._saved:
             self._saved = pairs
             self._file.write(pairs)
 
@@ -327,23 +226,11 @@ class SettingsLoader[Model]:
         """The prefix, as messages show it."""
         return self.prefix.decode(errors="backslashreplace")
 
-    def _pairs_in(self, kvs: Mapping[bytes, KeyValue]) -> dict[str, KeyValue]:
-        return {name: pair for name in self._schema.hints if (pair := kvs.get(self.prefix + name.encode()))}
+    def _by_name(self, kvs: Mapping[bytes, KeyValue]) -> dict[str, KeyValue]:
+        return {_text(key.removeprefix(self.prefix)): pair for key, pair in kvs.items()}
 
     def _read(self, kvs: Mapping[bytes, KeyValue]) -> Model:
-        hints = self._schema.hints
-        return self._schema.build({name: _value(pair, hints[name]) for name, pair in self._pairs_in(kvs).items()})
-
-
-def _value(pair: KeyValue, hint: Any) -> Any:
-    """Decode a setting as JSON, or else as plain text, so that `coord put api/colour green` needs no quotes."""
-    try:
-        found = pair.json()
-    except ValueError:
-        return pair.value.decode(errors="backslashreplace")
-    # For a `str` setting, keep text that happens to be valid JSON, such as `7`, as text.
-    is_text = hint is str or (hint == (str | None) and found is not None)
-    return pair.value.decode() if is_text and not isinstance(found, str) else found
+        return self._schema.build({name: pair.value for name, pair in self._by_name(kvs).items()})
 
 
 class SettingsView[Model]:

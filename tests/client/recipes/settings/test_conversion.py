@@ -14,7 +14,8 @@ import pytest
 from attrs import field, frozen, validators
 from pydantic import BaseModel, Field
 
-from coord.client.recipes.settings import Schema, convert
+from coord.client.recipes.schema.conversion import build, convert
+from coord.client.recipes.schema.keys import Schema
 
 Port = NewType("Port", int)
 
@@ -52,13 +53,12 @@ class OfPydantic(BaseModel):
 
 @pytest.mark.parametrize("kind", [OfAttrs, OfDataclasses, OfPydantic])
 def test_classes_of_three_libraries_are_built_alike(kind: Any) -> None:
-    form = Schema(kind)
-    assert form.build({"rate": 5, "database": {"host": "a"}, "of a later release": 1}) == kind(
+    assert build(kind, {"rate": 5, "database": {"host": "a"}, "of a later release": 1}) == kind(
         rate=5, database=Database("a", Port(5432))
     )
     for wrong in ({"rate": "many"}, {"rate": 0}, {}, {"rate": 1, "database": {"host": 5}}):
         with pytest.raises(ValueError, match=r"^'?(rate|database)\b[^\n]+$"):
-            form.build(wrong)
+            build(kind, wrong)
 
 
 def test_a_class_that_takes_no_arguments_is_refused() -> None:
