@@ -11,6 +11,12 @@ from coord.testing import Cluster
 pytestmark = pytest.mark.coord_cluster(size=1)
 
 
+async def lists_of(client: coord.Client) -> list[object]:
+    of_keys = client.key_list(), client.disk_usage(), client.history("k"), client.diff("k", 1)
+    others = client.leases_response(), client.user_list(), client.services(), client.quota_list()
+    return [await call for call in (*of_keys, *others)]
+
+
 async def test_an_answer_that_says_no_is_false(coord_cluster: Cluster) -> None:
     async with coord_cluster.client() as client:
         assert not await client.txn(when=[coord.version("k") == 1])
@@ -20,6 +26,13 @@ async def test_an_answer_that_says_no_is_false(coord_cluster: Cluster) -> None:
         assert not await client.auth_status()
         assert not await client.alarms()
         assert not await client.locks()
+        for answer in await lists_of(client):
+            assert not answer, answer
+        seen = await client.put("k", b"")
+        assert not await client.range_response("k", min_mod_revision=seen + 1)
+        reads = [coord.op.get("k", min_mod_revision=seen + 1), coord.op.get("k", count_only=True), coord.op.get("k")]
+        answer = await client.txn(when=[coord.version("k") == 0], orelse=[*reads, coord.op.txn(then=reads)])
+        assert list(map(bool, [*answer.responses[:3], *answer.responses[3].responses])) == [False, True, True] * 2
     assert not Health("n1:1", False, 0.0, "no leader")
 
 
@@ -48,6 +61,10 @@ async def test_a_yes_is_true(coord_cluster: Cluster) -> None:
     ):
         assert await client.txn(when=[coord.version("k") == 0], then=[coord.op.put("k", b"")])
         assert await client.range_response("k", count_only=True)
+        await client.user_add("ann", "")
+        await client.quota_set("k", keys_max=9)
+        for answer in await lists_of(client):
+            assert answer, answer
         assert await client.delete_response("k")
         assert await client.lease_time_to_live(session.lease)
         assert await client.locks()

@@ -64,7 +64,7 @@ def layout(view: View, columns: int, rows: int | None = None) -> list[Line]:
     head = list(_cluster(view.overview, columns))
     if view.mixed.answer:
         head[:0] = _wrapped(f"Conflict: {view.mixed.answer}", columns, _ALERT)
-    has_quotas = view.quotas.answer is not None and view.quotas.answer.quotas
+    has_quotas = bool(view.quotas.answer)
     lists = [
         *([_section("Fullest quotas", view.quotas, _quotas, columns)] if has_quotas else ()),
         _section("Busiest clients", view.clients, _clients, columns),
@@ -72,7 +72,7 @@ def layout(view: View, columns: int, rows: int | None = None) -> list[Line]:
         _section("Latest incidents", view.incidents, _incidents, columns),
     ]
     # Omit this section unless there are user limits, since most clusters have none.
-    if view.limits.answer and view.limits.answer.limits:
+    if view.limits.answer:
         lists.insert(1, _section("Users closest to their limits", view.limits, _limits, columns))
     # Shorten the longest section until the screen fits. Each section keeps at least four lines: its blank separator,
     # its title and two more.
@@ -94,16 +94,19 @@ def as_object(view: View) -> dict[str, Any]:
     for member in found.get("members", ()):
         member["id"] = f"{member['id']:x}"
     return found | {
-        "clients": clients and [one._asdict() | {"requests_per_s": one.requests_per_s} for one in clients.connections],
-        "quotas": view.quotas.answer and list(map(quota_object, view.quotas.answer.quotas)),
+        "clients": None
+        if clients is None
+        else [one._asdict() | {"requests_per_s": one.requests_per_s} for one in clients.connections],
+        "quotas": None if view.quotas.answer is None else list(map(quota_object, view.quotas.answer.quotas)),
         "locks": None if locks is None else list(map(lock_object, _awaited(locks))),
-        "incidents": incidents
-        and [
+        "incidents": None
+        if incidents is None
+        else [
             {"kind": one.kind, "node": one.node or None, "began": rfc3339(one.began_ms)}
             | {"ended": one.ended_ms and rfc3339(one.ended_ms), "summary": one.summary, "advice": one.advice}
             for one in incidents.incidents
         ],
-        "limits": view.limits.answer and [one._asdict() for one in view.limits.answer.limits],
+        "limits": None if view.limits.answer is None else [one._asdict() for one in view.limits.answer.limits],
         "conflict": view.mixed.answer or None,
         "missing": {name: part.problem for name, part in _parts(view).items() if part.answer is None},
     }

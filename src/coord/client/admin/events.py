@@ -35,6 +35,9 @@ class EventsResponse:
         """The sequence number of this page's last log line, after which the next page begins; 0 if it is empty."""
         return int(json.loads(self.lines[-1])["seq"]) if self.lines else 0
 
+    def __bool__(self) -> bool:
+        return bool(self.lines)
+
 
 def request(after_seq: int, boot: int) -> Request[EventsResponse]:
     """Build the request for a page of one node's log lines, those after the sequence number `after_seq`.

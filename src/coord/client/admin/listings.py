@@ -28,6 +28,9 @@ class ConnectionsResponse:
     count: int
     silent: dict[str, str]
 
+    def __bool__(self) -> bool:
+        return bool(self.connections or self.count)
+
 
 @frozen
 class Usage:
@@ -54,6 +57,9 @@ class DiskUsageResponse:
     rows: list[Usage]
     left_out: int
 
+    def __bool__(self) -> bool:
+        return bool(self.total.keys)
+
 
 @frozen
 class ListedKey:
@@ -77,6 +83,9 @@ class KeyListResponse:
     header: Header
     items: list[ListedKey]
     next: bytes
+
+    def __bool__(self) -> bool:
+        return bool(self.items)
 
 
 def connections(sort: str, limit: int, reverse: bool) -> Request[ConnectionsResponse]:

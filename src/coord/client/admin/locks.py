@@ -120,6 +120,9 @@ class ServicesResponse:
     services: list[ServiceStatus]
     more: bool
 
+    def __bool__(self) -> bool:
+        return bool(self.services)
+
 
 def locks(prefix: Key, lease: int = 0) -> Request[LocksResponse]:
     """Ask for the locks whose names begin with `prefix`."""

@@ -35,6 +35,9 @@ class QuotaListResponse:
     header: Header
     quotas: list[Quota]
 
+    def __bool__(self) -> bool:
+        return bool(self.quotas)
+
 
 def quota_set(prefix: Key, bytes_max: int | None, keys_max: int | None) -> Request[None]:
     """Replace the limits of a prefix. Raises `TypeError` or `ValueError`."""

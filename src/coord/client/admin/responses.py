@@ -59,6 +59,9 @@ class LeaseLeasesResponse:
     header: Header
     leases: list[LeaseId]
 
+    def __bool__(self) -> bool:
+        return bool(self.leases)
+
 
 @frozen
 class StatusResponse:
@@ -221,6 +224,9 @@ class ClientListResponse:
     has_old_password: bool
     clients: list[ConnectedClient]
 
+    def __bool__(self) -> bool:
+        return bool(self.clients)
+
 
 @frozen
 class NamesResponse:
@@ -228,6 +234,9 @@ class NamesResponse:
 
     header: Header
     names: list[str]
+
+    def __bool__(self) -> bool:
+        return bool(self.names)
 
 
 @frozen

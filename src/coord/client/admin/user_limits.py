@@ -25,6 +25,9 @@ class LimitUseResponse:
     limits: list[LimitUse]
     silent: dict[str, str]
 
+    def __bool__(self) -> bool:
+        return bool(self.limits)
+
 
 @frozen
 class CloseClientsResponse:
@@ -45,6 +48,9 @@ class UserLeasesResponse:
     header: Header
     leases: list[int]
     count: int
+
+    def __bool__(self) -> bool:
+        return bool(self.leases or self.count)
 
 
 def user_limit(name: str, *limits: int | None) -> Request[AuthResponse]:
