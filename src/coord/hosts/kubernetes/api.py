@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import ssl
 from abc import ABC, abstractmethod
 from base64 import b64decode, b64encode
 from collections.abc import Mapping
@@ -17,6 +16,7 @@ from urllib.parse import quote
 from attrs import frozen
 
 from coord.command_base.errors import CommandError, NotYetError
+from coord.transport.tls.context import client_context
 
 SERVICE_ACCOUNT: Final = Path("/var/run/secrets/kubernetes.io/serviceaccount")
 _TIMEOUT_S: Final = 10.0
@@ -110,10 +110,8 @@ class ApiServer(Api):
         """Send a request with the service account's token. Return the JSON response, or None if a GET gets a 404."""
         content_type = "application/merge-patch+json" if method == "PATCH" else "application/json"
         try:
-            context = ssl.create_default_context(cafile=self.account / "ca.crt")
-            # Python's strict mode rejects the CAs of older Kubernetes clusters, which lack an extension. kubectl
-            # accepts them.
-            context.verify_flags &= ~ssl.VERIFY_X509_STRICT
+            context = client_context()
+            context.load_verify_locations(self.account / "ca.crt")
             token = (self.account / "token").read_text().strip()
             headers = {"Authorization": f"Bearer {token}", "Content-Type": content_type}
             with closing(HTTPSConnection(self.host, self.port, timeout=_TIMEOUT_S, context=context)) as connection:

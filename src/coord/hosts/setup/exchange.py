@@ -19,7 +19,7 @@ from coord.config import Url
 from coord.config.addresses import parse_url
 from coord.limits import MIB
 from coord.protocol.access.invites import JOIN_PATH, Token, ca_pin
-from coord.transport.tls.context import Tls
+from coord.transport.tls.context import Tls, client_context
 
 TIMERS: Final = frozenset(("heartbeat-interval", "election-timeout", "suspicion-timeout"))
 _DIAL_S: Final = 10.0
@@ -45,9 +45,7 @@ class Contact:
 
         Only that proves that the server is a member, because anybody can hand out the CA's certificate.
         """
-        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-        # Trust the cluster's CA directly, even if it is an intermediate CA, without needing or trusting its issuer.
-        context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
+        context = client_context()
         context.load_verify_locations(cadata=self.ca)
         return context
 

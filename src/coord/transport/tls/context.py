@@ -50,7 +50,7 @@ class Tls:
         """Return the context for one connection. Raises `ValueError`, which names the file and what is wrong."""
         for name in ("ca_file", "cert_file", "key_file"):
             refuse_secret(name, str(getattr(self, name)))
-        context = _new_context(ssl.PROTOCOL_TLS_CLIENT)
+        context = client_context()
         context.hostname_checks_common_name = False
         context.set_alpn_protocols(["http/1.1"])
         if not self.verify:
@@ -146,6 +146,15 @@ def _context_class(base: type[ssl.SSLContext]) -> type[ssl.SSLContext]:
             return super().wrap_socket(*arguments, **options)
 
     return Context
+
+
+def client_context() -> ssl.SSLContext:
+    """Return a context that verifies servers as curl and Go do, and trusts no CA yet. Make all client contexts here.
+
+    `ssl.create_default_context` is stricter: it refuses a CA from plain `openssl req -x509`, and those of older
+    Kubernetes clusters.
+    """
+    return _new_context(ssl.PROTOCOL_TLS_CLIENT)
 
 
 def _new_context(protocol: int) -> ssl.SSLContext:

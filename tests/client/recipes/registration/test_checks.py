@@ -13,6 +13,7 @@ import trio.lowlevel
 import trustme
 from attrs import evolve
 
+import coord
 from coord.client.recipes.registration import checks
 from coord.client.recipes.registration.checks import (
     HEAD_BYTES_MAX,
@@ -288,3 +289,11 @@ def test_an_https_check_verifies_the_certificate_and_the_status(name, status, wh
 
     found = trio.run(main)
     assert why in found if why else not found
+
+
+def test_an_https_check_takes_the_same_cas_as_a_client() -> None:
+    """Python's default would refuse a CA without `keyUsage`, which is what plain `openssl req -x509` makes."""
+    context = parse_check("https://web/").tls
+    assert context.verify_flags == coord.Tls().context().verify_flags
+    assert not context.verify_flags & ssl.VERIFY_X509_STRICT
+    assert (context.verify_mode, context.check_hostname) == (ssl.CERT_REQUIRED, True)

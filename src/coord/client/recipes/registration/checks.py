@@ -18,6 +18,7 @@ from coord.client.work_functions import is_undone
 from coord.loops.current import current_loop
 from coord.loops.loop import Event
 from coord.transport.tcp import connect, write_all
+from coord.transport.tls.context import client_context
 
 HEAD_BYTES_MAX: Final = 256 * 1024
 """At most about this many bytes of the response to an HTTP health check are read, including any interim answers."""
@@ -149,7 +150,10 @@ def parse_check(text: str) -> TcpCheck | HttpCheck:
     if url.username is not None or url.fragment:
         raise ValueError(f"check {text!r}: the URL of a health check must not contain a user name or a #fragment")
     if url.scheme != "tcp":
-        tls = ssl.create_default_context() if url.scheme == "https" else None
+        tls = None
+        if url.scheme == "https":
+            tls = client_context()
+            tls.load_default_certs()
         return HttpCheck(host, _port_of(url), _target_of(url), tls)
     if port is None or url.path not in ("", "/") or url.query:
         raise ValueError(f"check {text!r}: expected tcp://host:port")

@@ -129,7 +129,7 @@ def build[Model](kind: type[Model], found: Mapping[str, Any]) -> Model:
 
     Names that the class does not take are ignored, because they may be meant for another release of the program.
     """
-    fields = fields_of(kind)
+    fields = fields_of(kind)  # type: ignore[arg-type]  # mypy takes a class for unhashable
     given = {path[0]: found[path[0]] for field in fields for path in field.paths if path[0] in found}
     try:
         if validates_itself(kind):

@@ -19,7 +19,7 @@ class Schema[Model]:
 
     def __init__(self, kind: type[Model]) -> None:
         self._kind = kind
-        if not fields_of(kind):
+        if not any(_places(kind)):
             raise TypeError(
                 f"{kind.__name__} cannot hold settings, because its constructor takes no arguments: make it a "
                 "dataclass, or an attrs or pydantic class"
@@ -70,7 +70,7 @@ def _with_keys(kind: type, base: Mapping[str, Any], values: Mapping[str, bytes])
     found = dict(base)
     changed: set[Path] = set()
     for name, field, path, hint in sorted(_places(kind), key=lambda place: len(place[2])):
-        value = Written.of(values[name], hint) if name in values else None
+        value: object = Written.of(values[name], hint) if name in values else None
         if has_fields(section := without_none(hint)):
             value = _with_deeper_keys(section, field, name, value or base.get(name), values) or value
         if value is not None:
