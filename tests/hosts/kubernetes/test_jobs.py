@@ -188,6 +188,22 @@ def test_what_an_earlier_run_of_hooks_has_left_does_not_count(site, manager, mar
     assert any(one.endswith(",coord/step=unblock") for one in site.api.deleted) == (manager != "kubectl")
 
 
+@pytest.mark.parametrize(
+    ("manager", "annotations", "runs_hooks"),
+    [
+        ("terraform-provider-helm_v2.13.0_x5", {"meta.helm.sh/release-name": "locks"}, True),
+        ("kustomize-controller", {}, False),
+        ("kubectl-client-side-apply", {"meta.helm.sh/release-name": "locks"}, False),
+    ],
+)
+def test_a_program_that_embeds_helm_counts_as_helm(site, manager, annotations, runs_hooks) -> None:
+    site.install()
+    site.api.patch("serviceaccounts", "infra", "locks-setup", {"metadata": {"managedFields": [{"manager": manager}]}})
+    site.api.patch("configmaps", "infra", "locks", {"metadata": {"annotations": annotations}})
+    site.job().prepare()
+    assert any(one.endswith(",coord/step=unblock") for one in site.api.deleted) == runs_hooks
+
+
 def test_a_release_is_not_renamed_away_from_its_data(site) -> None:
     site.api.run()
     site.api.objects["infra/statefulsets/shop"] = site.api.objects.pop("infra/statefulsets/locks")

@@ -13,6 +13,9 @@ _VALUES_LABEL: Final = "coord/values"
 _RUNNERS: Final = ("helm", "argocd")
 """Prefixes of the Kubernetes field manager names of the tools that run Helm hooks. They also match Flux, whose name is
 helm-controller."""
+_INSTALLED_BY_HELM: Final = "meta.helm.sh/release-name"
+"""Helm adds this annotation to what it installs, but not to the output of `helm template`. It reveals the programs that
+embed Helm, such as Terraform's provider, whose field manager has the name of their own executable."""
 
 
 @frozen
@@ -47,7 +50,7 @@ class Hooks:
             return _digest(account) == self.digest
         # The marker ConfigMap may be left over from an interrupted upgrade. Every run of the hooks recreates the
         # service account first, so a marker older than the account is stale, and this is a rollback.
-        return _runs_hooks(account) and marker["creationTimestamp"] < account["creationTimestamp"]
+        return self._runs_hooks(account) and marker["creationTimestamp"] < account["creationTimestamp"]
 
     def delete_outdated_jobs(self) -> None:
         """Delete the Jobs that were created for other chart values.
@@ -65,8 +68,16 @@ class Hooks:
         """
         # Delete the old `unblock` Job only under a tool that runs Helm hooks, such as Helm or Argo CD. Other tools,
         # such as `kubectl apply`, create all Jobs at once, so the `unblock` Job is new and must stay.
-        if _runs_hooks(self._account()):
+        if self._runs_hooks(self._account()):
             self._delete_jobs("coord/step=unblock")
+
+    def _runs_hooks(self, account: Object) -> bool:
+        managers = [one.get("manager", "") for one in account.get("managedFields", ())]
+        if any(one.startswith(_RUNNERS) for one in managers):
+            return True
+        # The annotation stays on a release that has moved from Helm to kubectl.
+        annotations = self._metadata("configmaps", self.release.name).get("annotations", {})
+        return _INSTALLED_BY_HELM in annotations and not any(one.startswith("kubectl") for one in managers)
 
     def _delete_jobs(self, selector: str) -> None:
         self.api.delete_jobs(self.release.namespace, f"app.kubernetes.io/name={self.release.account},{selector}")
@@ -81,7 +92,3 @@ class Hooks:
 
 def _digest(metadata: Object) -> str:
     return str(metadata.get("labels", {}).get(_VALUES_LABEL, ""))
-
-
-def _runs_hooks(metadata: Object) -> bool:
-    return any(one.get("manager", "").startswith(_RUNNERS) for one in metadata.get("managedFields", ()))
