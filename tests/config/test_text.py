@@ -42,8 +42,10 @@ def test_encoding_and_line_endings_do_not_change_the_config(data: bytes) -> None
     [
         (TEXT.encode("cp1252"), "line 3 is not valid UTF-8; save the file as UTF-8"),
         ("name = 'n1'\n".encode("utf-16-le"), "save the file as UTF-8"),
-        ("# “fine”\nname = “n1”\n".encode(), r"not valid TOML: .* \(at line 2, column 8\)$"),
-        ("name\u00a0= 'n1'\n".encode(), r"not valid TOML: .* \(at line 1, column 5\)$"),
+        ("# “fine”\nname = “n1”\n".encode(), r"TOML: .* \(at line 2, column 8\), at the character '\\u201c'$"),
+        ("name\u00a0= 'n1'\n".encode(), r"not valid TOML: .* \(at line 1, column 5\), at the character '\\xa0'$"),
+        (b"name = n1\n", r"not valid TOML: .* \(at line 1, column 8\)$"),
+        (b"name =\n", r"not valid TOML: .* \(at line 1, column 7\)$"),
         (b'data-dir = "/var/lib/coord "\n', "without leading or trailing whitespace"),
         (b"election-timeout = 5\n", "without a unit, 5 means milliseconds: did you mean 5s"),
     ],

@@ -55,7 +55,14 @@ def parse_toml(text: str) -> dict[str, Any]:
             with suppress(RecursionError):
                 return tomllib.loads(text)
         except ValueError as error:
-            raise ValueError(f"the file is not valid TOML: {error}") from None
+            raise ValueError(f"the file is not valid TOML: {error}{_character_at(error)}") from None
     raise ValueError(
         "the file has too many nested lists, tables or dotted names: put each setting on a line of its own"
     )
+
+
+def _character_at(error: ValueError) -> str:
+    """Show the character at which parsing has stopped, unless it is plain ASCII, which may be part of a password."""
+    found = error.doc[error.pos : error.pos + 1] if isinstance(error, tomllib.TOMLDecodeError) else ""
+    is_plain = found.isascii() and (found.isprintable() or found == "\n")
+    return "" if is_plain else f", at the character {found!a}"
