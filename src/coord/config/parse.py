@@ -28,6 +28,22 @@ _FEATURE_GATES: Final = (
 )  # fmt: skip
 
 
+class TooHighError(ValueError):
+    """A well-formed value is above its option's bound. `bound` is the text of the highest value."""
+
+    def __init__(self, allowed: str, bound: str) -> None:
+        super().__init__(allowed)
+        self.bound = bound
+
+
+def _within(value: int, low: int, high: int, allowed: str, bound: str) -> int:
+    if value > high:
+        raise TooHighError(allowed, bound)
+    if value < low:
+        raise ValueError(allowed)
+    return value
+
+
 def path(text: str) -> str:
     """Read a path."""
     if not text or not text.isprintable():
@@ -64,9 +80,10 @@ def integer(low: int, high: int) -> Callable[[str], int]:
     """Return a parser for a whole number within these bounds."""
 
     def parse(text: str) -> int:
-        if not (text.isascii() and text.isdigit()) or not low <= int(text) <= high:
-            raise ValueError(f"a whole number from {low} to {high}")
-        return int(text)
+        allowed = f"a whole number from {low} to {high}"
+        if not (text.isascii() and text.isdigit()):
+            raise ValueError(allowed)
+        return _within(int(text), low, high, allowed, str(high))
 
     return parse
 
@@ -82,31 +99,24 @@ def milliseconds(low: int, high: int) -> Callable[[str], int]:
     """Return a parser for a duration within these bounds."""
 
     def parse(text: str) -> int:
-        value = duration_ms(text, plain_ms=1)
-        if not low <= value <= high:
-            unit = f"; without a unit, {text} means milliseconds: did you mean {text}s?" if text.isdigit() else ""
-            raise ValueError(f"a duration from {duration_text(low)} to {duration_text(high)}{unit}")
-        return value
+        unit = f"; without a unit, {text} means milliseconds: did you mean {text}s?" if text.isdigit() else ""
+        allowed = f"a duration from {duration_text(low)} to {duration_text(high)}{unit}"
+        return _within(duration_ms(text, plain_ms=1), low, high, allowed, duration_text(high))
 
     return parse
 
 
 def token_ttl(text: str) -> int:
     """Parse the lifetime of an auth token, and return it in milliseconds. A plain number is seconds."""
-    value = duration_ms(text, plain_ms=1_000)
-    if not 1_000 <= value <= 30 * 86_400_000:
-        raise ValueError("a duration from 1s to 720h")
-    return value
+    return _within(duration_ms(text, plain_ms=1_000), 1_000, 30 * 86_400_000, "a duration from 1s to 720h", "720h")
 
 
 def size(low: int, high: int) -> Callable[[str], int]:
     """Return a parser for a number of bytes within these bounds."""
 
     def parse(text: str) -> int:
-        value = size_bytes(text)
-        if not low <= value <= high:
-            raise ValueError(f"a size from {size_text(low)} to {size_text(high)}")
-        return value
+        allowed = f"a size from {size_text(low)} to {size_text(high)}"
+        return _within(size_bytes(text), low, high, allowed, size_text(high))
 
     return parse
 

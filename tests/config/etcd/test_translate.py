@@ -73,6 +73,37 @@ def from_file(content: str | bytes, line: str = "", **environ: str) -> ServeConf
     return etcd(f"--config-file etcd.yaml {line}", **environ)
 
 
+@pytest.mark.parametrize(
+    ("name", "given", "attribute", "value"),
+    [
+        ("max-txn-ops", "20000", "max_txn_ops", 10_000),
+        ("max-request-bytes", "15728640", "max_request_bytes", 10 << 20),
+        ("auth-token-ttl", "31536000", "auth_token_ttl_ms", 30 * 86_400_000),
+        ("snapshot-count", "18446744073709551615", "snapshot_count", 10**9),
+        ("self-signed-cert-validity", "1000", "self_signed_cert_validity_years", 100),
+        ("corrupt-check-time", "8760h", "corrupt_check_time_ms", 30 * 86_400_000),
+        ("watch-progress-notify-interval", "100000000ms", "watch_progress_notify_interval_ms", 86_400_000),
+    ],
+)
+def test_a_value_above_its_bound_is_lowered_with_a_warning(name, given, attribute, value) -> None:
+    config, [warning] = load_etcd(parse_flags([f"--{name}={given}"]), {}, read_file)
+    assert getattr(config, attribute) == value
+    assert warning.startswith(f"--{name} is {given}, but is lowered to ")
+
+
+@pytest.mark.parametrize("line", ["--max-txn-ops=0", "--max-txn-ops=many", "--election-timeout=60000"])
+def test_other_wrong_values_are_refused(line) -> None:
+    with pytest.raises(ConfigError, match=line.partition("=")[0]):
+        etcd(line)
+    assert load_etcd(parse_flags(["--max-txn-ops=10000"]), {}, read_file)[1] == []
+
+
+@pytest.mark.parametrize("text", ['{\n\t"name":\t"n1",\n\t"max-txn-ops": 2e2\n}', "name:\tn1\t# a\nmax-txn-ops: 2e2\t"])
+def test_a_file_may_have_tabs_between_its_tokens(text) -> None:
+    config = from_file(text)
+    assert (config.name, config.max_txn_ops) == ("n1", 200)
+
+
 def test_the_defaults_are_those_of_etcd() -> None:
     config = etcd()
     assert (config.name, config.data_dir) == ("default", "default.etcd")

@@ -14,11 +14,10 @@ from coord.config.etcd.data_directory import has_member
 from coord.config.etcd.flags import REFUSED, SAME, SWITCHES, WITHOUT_EFFECT, boolean
 from coord.config.etcd.sources import OWN_OPTIONS, Given, gather
 from coord.config.loading import Setting, config_of, unrecognized_variables
-from coord.config.serve import ServeConfig
+from coord.config.parse import TooHighError
+from coord.config.serve import OPTIONS, ServeConfig
 from coord.errors import ConfigError
-from coord.limits import MAX_REQUEST_BYTES_MAX
 from coord.text.printable import join_lines
-from coord.text.sizes import size_bytes
 
 DEFAULTS: Final = {
     "name": "default",
@@ -34,6 +33,7 @@ DEFAULTS: Final = {
 }
 """The defaults that `coord etcd` uses instead of those of `coord serve`, in order to behave like etcd."""
 _PEER_TLS: Final = tuple(name for name in SAME if name.startswith("peer-"))
+_TIMERS: Final = "heartbeat-interval", "election-timeout"
 _ADVERTISED: Final = "initial-advertise-peer-urls"
 
 Settings = dict[str, Setting]
@@ -50,7 +50,7 @@ def load_etcd(
             settings[name] = Setting(text, "environment", f"from {option.variable}")
     settings |= _converted(given)
     _translate_others(settings)
-    ignored = [*given.ignored, *_limit_requests(settings)]
+    ignored = [*given.ignored, *_lower_to_bounds(settings)]
     is_forced = settings.pop("force-new-cluster", _default("")).text == "true"
     settings.setdefault("data-dir", _default(f"{settings['name'].text}.etcd"))
     is_restart = has_member(settings["data-dir"].text)
@@ -74,20 +74,23 @@ def load_etcd(
     return config, ignored
 
 
-def _limit_requests(settings: Settings) -> list[str]:
-    """Cap `--max-request-bytes` at coord's maximum, and return a warning if it was higher.
+def _lower_to_bounds(settings: Settings) -> list[str]:
+    """Lower each of etcd's settings that is above coord's bound, and return a warning for each.
 
-    A higher value is not an error, because etcd starts with any value.
+    A higher value is not an error, because etcd starts with it.
     """
-    with suppress(KeyError, ValueError):
-        given = settings["max-request-bytes"]
-        if (int(given.text) if given.text.isdigit() else size_bytes(given.text)) > MAX_REQUEST_BYTES_MAX:
-            settings["max-request-bytes"] = evolve(given, text=str(MAX_REQUEST_BYTES_MAX))
-            return [
-                f"--max-request-bytes is {given.text}, but coord supports at most {MAX_REQUEST_BYTES_MAX} bytes, and "
-                "refuses larger requests"
-            ]
-    return []
+    warnings = []
+    for option in OPTIONS:
+        # etcd bounds the two timers as coord does.
+        if option.name in SAME and option.name not in _TIMERS and (given := settings.get(option.name)):
+            try:
+                option.parse(given.text)
+            except TooHighError as error:
+                settings[option.name] = evolve(given, text=error.bound)
+                warnings.append(f"--{option.name} is {given.text}, but is lowered to {error.bound}, coord's highest")
+            except ValueError:
+                pass  # `config_of` reports it, together with where it was set
+    return warnings
 
 
 def _default(text: str) -> Setting:

@@ -52,6 +52,13 @@ def read_yaml(text: str) -> list[tuple[str, str, str]]:
     """Parse etcd's YAML config, and return `(YAML key, flag name, value)` for each setting. Raises `ValueError`."""
     import yaml  # imported lazily, because only `coord etcd` with a config file needs it
 
+    class Loader(yaml.composer.Composer, yaml.CSafeLoader):  # type: ignore[misc]
+        """libyaml's parser takes tabs where etcd's does. Its composer could overflow the stack, so use PyYAML's."""
+
+        def __init__(self, stream: str) -> None:
+            yaml.CSafeLoader.__init__(self, stream)
+            yaml.composer.Composer.__init__(self)
+
     # Refuse typographic characters such as non-breaking spaces, which YAML treats as letters. A key that is indented
     # with one would be ignored as unknown, even if it is the key that sets the trusted CA.
     if hint := _typography_hint(text):
@@ -59,7 +66,7 @@ def read_yaml(text: str) -> list[tuple[str, str, str]]:
     try:
         # Parse only into YAML nodes, which keep each value as it was written. Loading Python objects would turn the
         # name `no` into False, and `1.10` into 1.1.
-        documents = [node for node in yaml.compose_all(text, yaml.SafeLoader) if not _is_null(node)]
+        documents = [node for node in yaml.compose_all(text, Loader) if not _is_null(node)]
     except yaml.MarkedYAMLError as error:
         line = error.problem_mark.line + 1 if error.problem_mark else 1
         # YAML takes a password that begins with * or ! for an alias or a tag, and quotes it in the error. Hide that
@@ -120,7 +127,7 @@ def _text(key: str, node: Any) -> str:
     if any(part.id != "scalar" for part in parts):
         raise ValueError(f"line {node.start_mark.line + 1}: {key} must be a string, a number, true or false, or a list")
     text = ",".join(part.value.strip() for part in parts if not _is_null(part))
-    if node.id == "scalar" and node.style is None and _EXPONENTIAL.fullmatch(text) and key not in _ANY_TEXT:
+    if node.id == "scalar" and not node.style and _EXPONENTIAL.fullmatch(text) and key not in _ANY_TEXT:
         text = str(int(Decimal(text)))
     return f"{text}ns" if key.removeprefix(EXPERIMENTAL) in DURATIONS and text.isdigit() else text
 
