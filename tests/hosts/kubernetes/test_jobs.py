@@ -200,6 +200,8 @@ def test_a_program_that_embeds_helm_counts_as_helm(site, manager, annotations, r
     site.install()
     site.api.patch("serviceaccounts", "infra", "locks-setup", {"metadata": {"managedFields": [{"manager": manager}]}})
     site.api.patch("configmaps", "infra", "locks", {"metadata": {"annotations": annotations}})
+    for kind in ("serviceaccounts", "configmaps"):
+        site.api.patch(kind, "infra", "locks-setup", {"metadata": {"creationTimestamp": "1"}})
     site.job().prepare()
     assert any(one.endswith(",coord/step=unblock") for one in site.api.deleted) == runs_hooks
 
