@@ -42,6 +42,21 @@ def test_the_limit_is_twice_the_keys_of_the_store_plus_100_000() -> None:
     assert "cover 102,001 keys together, but at most 102,000 are allowed" in error.text
 
 
+@pytest.mark.parametrize(
+    ("options", "counted"),
+    [
+        ({"limit": 10}, 10),
+        ({"limit": 5000}, 1000),
+        ({"limit": 10, "min_mod_revision": 2}, 1000),
+        ({"limit": 10, "sort_order": SortOrder.DESCEND}, 1000),
+    ],
+)
+def test_only_a_plain_range_counts_up_to_its_limit(options: Any, counted: int) -> None:
+    fitting = [op.get("k/", prefix=True, **options)] * (102_000 // counted)
+    assert not is_refused(then=fitting)
+    assert is_refused(then=fitting, orelse=[op.get("k/", prefix=True, limit=1)])
+
+
 def test_empty_ranges_make_up_for_no_others() -> None:
     assert is_refused([*[ALL] * 103, *[version("l", range_end="k") > 0] * 200])
 
@@ -69,8 +84,8 @@ def test_which_compares_count(compare: Any, counts: bool) -> None:
 @pytest.mark.parametrize(
     ("options", "counts"),
     [
-        ({}, False),
-        ({"sort_order": SortOrder.ASCEND}, False),
+        ({}, True),
+        ({"sort_order": SortOrder.ASCEND}, True),
         ({"sort_order": SortOrder.DESCEND}, True),
         ({"sort_target": SortTarget.VALUE, "limit": 1}, True),
         ({"min_mod_revision": 9}, True),

@@ -21,6 +21,7 @@ from coord.types import CompareResult, CompareTarget
 
 _TXN: Final = int(Op.TXN)
 _RANGE: Final = int(Op.RANGE)
+_ALL: Final = 2**63
 _IS_ABSENT: Final = int(CompareTarget.CREATE), int(CompareResult.EQUAL), 0
 
 
@@ -30,28 +31,31 @@ def check_scans(txn: list[Any], keys: SortedKeys) -> ApiError | None:
     # Most transactions have few ranges or narrow ones, and need no exact count.
     if len(scanned) <= TXN_STORE_SCANS_MAX:
         return None
-    if sum(1 + max(0, keys.count_blocks(*one)) for one in scanned) * BLOCK_KEYS_MAX <= TXN_SCANNED_KEYS_SPARE:
+    intervals, limits = zip(*scanned, strict=True)
+    at_most = ((1 + max(0, keys.count_blocks(*one))) * BLOCK_KEYS_MAX for one in intervals)
+    if sum(map(min, at_most, limits)) <= TXN_SCANNED_KEYS_SPARE:
         return None
-    covered = sum(keys.count_each(scanned))
+    covered = sum(map(min, keys.count_each(intervals), limits))
     allowed = TXN_STORE_SCANS_MAX * len(keys) + TXN_SCANNED_KEYS_SPARE
     if covered <= allowed:
         return None
     return InvalidArgument(
-        f"coord: {Kind.TXN_SCANS_TOO_MUCH}: its range compares and its filtered or sorted ranges cover {covered:,} "
-        f"keys together, but at most {allowed:,} are allowed, because all other writes would wait: use fewer or "
-        "narrower ranges, or read them outside the transaction"
+        f"coord: {Kind.TXN_SCANS_TOO_MUCH}: its range compares and ranges cover {covered:,} keys together, but at most "
+        f"{allowed:,} are allowed, because all other writes would wait: use fewer or narrower ranges, give plain ones "
+        "a limit, or read them outside the transaction"
     )
 
 
-def _scanned(txn: list[Any]) -> Iterator[Interval]:
-    """Yield the intervals that a transaction may scan, in both branches and at any depth."""
+def _scanned(txn: list[Any]) -> Iterator[tuple[Interval, int]]:
+    """Yield each interval that a transaction may scan, in both branches and at any depth, and at most how many keys."""
     for op, arguments in each_operation([[_TXN, txn]]):
         if op == _TXN:
             for compare in arguments[0]:
                 # The first key of a range decides `create_revision == 0`.
                 if len(compare) > 4 and compare[4] and (compare[0], compare[1], compare[3]) != _IS_ABSENT:
-                    yield interval(compare[2], compare[4])
+                    yield interval(compare[2], compare[4]), _ALL
         elif op == _RANGE and len(arguments) > 1 and arguments[1]:
             request = RangeRequest(*arguments)
-            if not request.count_only and (request.has_filter or not is_in_key_order(request)):
-                yield request.interval
+            if not request.count_only:
+                stops_early = request.limit > 0 and not request.has_filter and is_in_key_order(request)
+                yield request.interval, request.limit if stops_early else _ALL
