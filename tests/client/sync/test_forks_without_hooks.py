@@ -1,10 +1,13 @@
 """S21: uWSGI forks in C, and runs none of Python's hooks. The client notices that at each of its entries."""
 
+import multiprocessing
 import subprocess
 import sys
+import threading
 
 import pytest
 
+from coord.client.sync import threads
 from tests.client.recipes.blocking_rig import served
 
 pytestmark = pytest.mark.slow
@@ -114,3 +117,16 @@ def test_the_first_use_in_a_child_leaves_the_parent_alone(expression):
 def test_the_idle_threads_of_views_leave_the_locks_of_a_child_intact():
     """The child's threads overwrite the stacks of the parent's. Then it waits in each slot of Python's lock table."""
     assert results_of_two_children("used", "keys_of_threads() and waits_for_many_locks()") == ["True", "True"]
+
+
+def test_without_shared_memory_an_idle_thread_never_blocks_on_a_lock_of_python(monkeypatch):
+    def refuse(_):
+        raise OSError("/dev/shm is read-only")
+
+    monkeypatch.setattr(multiprocessing, "get_context", refuse)
+    idle = threads.idle_lock()
+    assert not isinstance(idle, threading.Lock)
+    assert not idle.acquire(timeout=0.03)
+    threading.Timer(0.03, idle.release).start()
+    assert idle.acquire(timeout=30)
+    assert not idle.acquire(blocking=False)

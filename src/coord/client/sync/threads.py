@@ -21,6 +21,7 @@ POLL_S: Final = 1.0
 
 A signal that arrives just before a wait begins does not interrupt that wait."""
 _context: ContextVar[object] = ContextVar("context")
+_IDLE_POLL_S: Final = 0.02
 _START_S_MAX: Final = 5.0
 _starting: set[threading.Thread] = set()
 """The threads whose start was requested, but that are not running yet."""
@@ -150,13 +151,32 @@ def idle_lock() -> threading.Lock:
     # Green threads need their library's lock, because a wait for a semaphore would stop them all. Those libraries also
     # replace `_thread.LockType`, so only the type's module tells. On macOS a timed wait for a semaphore polls.
     if sys.platform == "linux" and type(lock).__module__ == "_thread":
-        with suppress(ImportError, OSError):  # some sandboxes have no `/dev/shm`
+        try:
             import multiprocessing
 
             # The semaphores of this context have no name, so they need no process that cleans up after them.
             lock = cast("threading.Lock", multiprocessing.get_context("fork").Lock())
+        except ImportError, OSError:  # some sandboxes and containers cannot write to `/dev/shm`
+            lock = cast("threading.Lock", _PolledLock())
     lock.acquire()
     return lock
+
+
+class _PolledLock:
+    """A lock whose waiter sleeps and tries again, and so is in no table. A pipe would cost each view two files."""
+
+    def __init__(self) -> None:
+        self._lock = threading.Lock()
+        self.release = self._lock.release
+
+    def acquire(self, blocking: bool = False, timeout: float = 0) -> bool:
+        """Take the lock within `timeout` seconds. No caller waits without a limit, so `blocking` changes nothing."""
+        deadline = real_time.monotonic() + timeout
+        while not self._lock.acquire(blocking=False):
+            if real_time.monotonic() >= deadline:
+                return False
+            time.sleep(_IDLE_POLL_S)
+        return True
 
 
 class _Event(threading.Event):
