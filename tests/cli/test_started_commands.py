@@ -38,14 +38,14 @@ def test_a_command_gets_the_environment_that_coord_was_given(
 
 @contextmanager
 def watching(
-    endpoints: str, values: list[bytes], script: str, *, is_interactive: bool = False
+    endpoints: str, values: list[bytes], script: str, flags: str = "", *, is_interactive: bool = False
 ) -> Iterator[subprocess.Popen[str]]:
     """Run a watch with a shell script for each of the values. The script's output goes to the watch's stderr."""
     with coord.connect_sync(endpoints, timeout=60) as client:
         since = client.status().header.revision + 1
         for value in values:
             client.put("k", value)
-    line = f"""watch k --rev={since} -- sh -c 'eval "$SCRIPT" >&2'"""
+    line = f"""watch k --rev={since} {flags} -- sh -c 'eval "$SCRIPT" >&2'"""
     words = ["watch", "-i"] if is_interactive else shlex.split(line)
     environ = clean_environ(COORD_ENDPOINTS=endpoints, SCRIPT=script, COORD_WATCH_VALUE="of an outer watch")
     streams = {"stdin": subprocess.PIPE, "stdout": subprocess.DEVNULL, "stderr": subprocess.PIPE}
@@ -95,10 +95,42 @@ def test_what_a_command_leaves_behind_runs_on_and_holds_nothing_up(coord_endpoin
     kill(pids[1], signal.SIGKILL)
 
 
-def test_a_value_that_fits_into_no_variable_is_left_out(coord_endpoints: str) -> None:
+def test_a_value_that_fits_into_no_variable_ends_the_watch(coord_endpoints: str) -> None:
     most = 32 * os.sysconf("SC_PAGE_SIZE") - len('COORD_WATCH_VALUE=""\0')
-    values = [b"x" * most, b"x" * (most + 1), bytes(most // 3), b""]
-    with watching(coord_endpoints, values, "echo ${COORD_WATCH_VALUE+${#COORD_WATCH_VALUE}}") as watch:
-        said = [watch.stderr.readline().strip().partition(" for revision")[0] for _ in range(6)]
-    warning = "Warning: the command runs without COORD_WATCH_VALUE"
-    assert said == [str(most + 2), warning, "", warning, "", "2"]
+    with watching(coord_endpoints, [b"x" * most, b"x" * (most + 1), b""], "echo ${#COORD_WATCH_VALUE}") as watch:
+        first, last = watch.stderr.read().splitlines()
+        assert (watch.wait(30), first) == (1, str(most + 2))
+    assert "COORD_WATCH_VALUE of revision" in last
+    assert "pass --no-value" in last
+
+
+@pytest.mark.parametrize("is_interactive", [False, True])
+def test_a_command_that_needs_no_value_runs_for_any(coord_endpoints: str, is_interactive: bool) -> None:
+    values, script = [bytes(200_000), b"x"], "echo ${COORD_WATCH_VALUE-unset}"
+    with watching(coord_endpoints, values, script, "--no-value", is_interactive=is_interactive) as watch:
+        assert [watch.stderr.readline() for _ in values] == ["unset\n"] * 2
+
+
+@pytest.mark.parametrize("line", ["register web 127.0.0.1:80", "lock a"])
+@pytest.mark.parametrize("pid", ["$$", "1"])
+def test_a_server_gets_the_socket_and_the_watchdog_that_systemd_gave_to_coord(
+    line: str, pid: str, coord_endpoints: str
+) -> None:
+    unit = f'exec 3<&0; LISTEN_PID={pid} LISTEN_PIDFDID=7 WATCHDOG_PID={pid} exec "$@"'
+    server = 'read -r text <&3; echo $text $$ $LISTEN_PID $WATCHDOG_PID ${LISTEN_PIDFDID-none} "$1"'
+    words = ["sh", "-c", unit, "unit", *COORD, *line.split(), "--", "sh", "-c", server, "server", "$(a); b"]
+    environ = clean_environ(COORD_ENDPOINTS=coord_endpoints)
+    text, own, rest = subprocess.check_output(words, input="socket\n", env=environ, text=True).split(" ", 2)
+    assert (text, rest) == ("socket", f"{own} {own} none $(a); b\n" if pid == "$$" else "1 1 7 $(a); b\n")
+
+
+def test_a_command_may_inherit_over_1024_files(coord_endpoints: str) -> None:
+    caller = """
+import os, resource, sys
+resource.setrlimit(resource.RLIMIT_NOFILE, (2048, 2048))
+for number in range(3, 1100):
+    os.dup2(0, number)
+os.execv(sys.executable, sys.argv[1:])
+"""
+    words = [sys.executable, "-c", caller, *COORD, "lock", "a", "--", "sh", "-c", "sleep 0.3; echo ended"]
+    assert subprocess.check_output(words, input=b"", env=clean_environ(COORD_ENDPOINTS=coord_endpoints)) == b"ended\n"

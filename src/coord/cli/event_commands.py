@@ -12,7 +12,7 @@ from typing import Final
 
 from coord.cli.guardian.process import descendants, kill, set_subreaper, without
 from coord.cli.signals import Interrupted, interruptible
-from coord.cli.stdio import report_ignored, show_message
+from coord.cli.stdio import show_message
 from coord.command_base.errors import CommandError
 from coord.command_base.wait import Wait
 from coord.limits import KIB
@@ -21,6 +21,7 @@ from coord.types import Event, Revision
 
 KEY_VARIABLE: Final = "COORD_WATCH_KEY"
 TYPE_VARIABLE: Final = "COORD_WATCH_EVENT_TYPE"
+_VALUE_VARIABLE: Final = "COORD_WATCH_VALUE"
 _GRACE_S: Final = 3.0
 """The time between SIGTERM and SIGKILL."""
 _POLL_S: Final = 0.02
@@ -59,10 +60,12 @@ class EventCommands:
             signal.raise_signal(interrupted.number)
             raise
 
-    def run(self, command: Sequence[str], event: Event, revision: Revision) -> None:
-        """Run `command` for an event. If it fails, report that, and raise a `CommandError` without text."""
+    def run(self, command: Sequence[str], event: Event, revision: Revision, *, has_value: bool) -> None:
+        """Run `command` for an event. If that fails, report it, and raise a `CommandError` without text."""
         try:
-            exit_code = self._run(command, _environ_for(event, revision))
+            exit_code = self._run(command, _environ_for(event, revision, has_value=has_value))
+        except _TooLongError as error:
+            why = str(error)
         except FileNotFoundError:
             why = f"exec: {quote(command[0])}: executable file not found in $PATH"
         except OSError as error:
@@ -108,20 +111,21 @@ class EventCommands:
         return exit_code
 
 
-def _environ_for(event: Event, revision: Revision) -> dict[str, str]:
+class _TooLongError(Exception):
+    """A key or a value fits into no variable. A command that ran without it would take it for empty."""
+
+
+def _environ_for(event: Event, revision: Revision, *, has_value: bool) -> dict[str, str]:
     own = {
         "COORD_WATCH_REVISION": str(revision),
         TYPE_VARIABLE: quote(event.type.name),
         KEY_VARIABLE: quote(event.kv.key),
-        "COORD_WATCH_VALUE": quote(event.kv.value),
     }
-    environ = {**os.environ, **own}
+    if has_value:
+        own[_VALUE_VARIABLE] = quote(event.kv.value)
     for name, text in own.items():
         if len(os.fsencode(f"{name}={text}\0")) > _VARIABLE_BYTES_MAX:
-            del environ[name]
-            warning = (
-                f"the command runs without {name} for revision {revision}, because a variable holds at most "
-                f"{_VARIABLE_BYTES_MAX // KIB} KiB: let the command read it with 'coord get'"
-            )
-            report_ignored([warning])
-    return environ
+            why = f"{name} of revision {revision} exceeds the {_VARIABLE_BYTES_MAX // KIB} KiB that a variable holds"
+            cure = ": pass --no-value, and let the command read the value with 'coord get' if it needs it"
+            raise _TooLongError(why + cure * (name == _VALUE_VARIABLE))
+    return {name: text for name, text in os.environ.items() if name != _VALUE_VARIABLE} | own

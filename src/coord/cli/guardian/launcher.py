@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import math
 import os
-import select
 import signal
 import subprocess
 import sys
@@ -305,14 +304,14 @@ class GuardedCommand:
         main = threading.get_ident()
 
         def wake_at_report() -> None:
-            select.select([self._report], [], [])
+            process.ready([self._report], None)
             signal.pthread_kill(main, WAKE_SIGNAL)
 
         waker = threading.Thread(target=wake_at_report, daemon=True)
         mask = signal.pthread_sigmask(signal.SIG_BLOCK, [WAKE_SIGNAL])
         try:
             waker.start()
-            while not select.select([self._report], [], [], 0)[0]:
+            while not process.ready([self._report], 0):
                 found = signal.sigwaitinfo((*_TYPED, WAKE_SIGNAL))
                 if found.si_signo != WAKE_SIGNAL:
                     self._forward("typed" if found.si_code == _SI_KERNEL else "signal", found.si_signo)

@@ -37,7 +37,7 @@ import time
 # S24: use the same clock as the lease's deadline, which keeps counting while the machine is suspended.
 _CLOCK = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
 _POLL_S = 0.25
-"""The longest time between checks of the clock. A `select` timeout does not count time during which the machine is
+"""The longest time between checks of the clock. A `poll` timeout does not count time during which the machine is
 suspended, so one long wait could miss the deadline."""
 _POLL_MIN_S = 0.01
 """The shortest wait. It is far below a lease's safety margin, but long enough to avoid a busy loop."""
@@ -151,6 +151,14 @@ def without(processes: list[Process], pids: set[int]) -> list[Process]:
     return [one for one in processes if one.pid not in below]
 
 
+def ready(fds: list[int], timeout_s: float | None, events: int = select.POLLIN) -> list[int]:
+    """Wait until some of `fds` are ready, and return those. `select.select` would refuse a descriptor above 1023."""
+    poll = select.poll()
+    for fd in fds:
+        poll.register(fd, events)
+    return [fd for fd, _ in poll.poll(None if timeout_s is None else timeout_s * 1000)]
+
+
 def kill(pid: int, number: int) -> bool:
     """Send a signal to a process, or to a process group if `pid` is negative. Return whether it was delivered."""
     try:
@@ -244,7 +252,7 @@ class ErrorRelay:
             # Saving the command's stderr stops at `_keeps_until`, shortly after the command has exited. If forwarding
             # was slow, its final output may still be in the pipe at that time, so read once more afterwards.
             is_last = time.clock_gettime(_CLOCK) >= self._keeps_until
-            if select.select([self._source], [], [], 0 if is_last else _POLL_S)[0]:
+            if ready([self._source], 0 if is_last else _POLL_S):
                 if not (data := os.read(self._source, _PIPE_BYTES_MAX)):
                     return
                 tail = (tail + data)[-TAIL_BYTES:]
@@ -282,6 +290,8 @@ class Job:
     def spawn(self, command: list[str]) -> None:
         """Start the command. Raises `OSError` if it cannot be run."""
         group = self._callers_group if self._is_subreaper and self._terminal is not None else 0
+        if handover := _hand_over_from_systemd():
+            command = ["/bin/sh", "-c", f'{handover} exec "$0" "$@"', *command]
         try:
             self.pid = _spawn(command, group, self.relay)
         except OSError as error:
@@ -459,7 +469,7 @@ class Guardian:
     def report_end(self) -> None:
         """Write the last line of the report."""
         # A service's processes are signalled one by one, so the guardian's signal may come after the command's exit.
-        if select.select([self._woken], [], [], 0)[0]:
+        if ready([self._woken], 0):
             self._read_signals(os.read(self._woken, _PIPE_BYTES_MAX))
         fatal = self._forwarded_in_wait & self._job.fatal_signals
         # Terminating the leftovers of a command that has failed interrupts no work.
@@ -489,7 +499,7 @@ class Guardian:
     def _wait(self) -> None:
         until = self._deadline if self._kill_at == _NEVER else self._kill_at
         timeout_s = min(max(until - time.clock_gettime(_CLOCK), _POLL_MIN_S), _POLL_S)
-        for pipe in select.select(self._pipes, [], [], timeout_s)[0]:
+        for pipe in ready(self._pipes, timeout_s):
             data = os.read(pipe, 4096)
             if pipe == self._control:
                 self._read_control(data)
@@ -539,6 +549,17 @@ class Guardian:
             self._job.terminate(signal.SIGTERM)
 
 
+def _hand_over_from_systemd() -> str:
+    """Return the words with which a shell takes the socket and the watchdog that systemd has given to coord, if any.
+
+    A server uses those only if a variable has its own pid, which is not known before the command has started.
+    """
+    names = [name for name in ("LISTEN_PID", "WATCHDOG_PID") if os.environ.get(name) == str(os.getppid())]
+    if "LISTEN_PID" in names:
+        os.environ.pop("LISTEN_PIDFDID", None)  # this names coord's process too, and is optional
+    return " ".join(f"export {name}=$$;" for name in names)
+
+
 def _spawn(command: list[str], group: int, relay: ErrorRelay | None) -> int:
     # Python ignores these two signals, and the command would inherit that.
     defaults = [signal.SIGPIPE, signal.SIGXFSZ]
@@ -578,13 +599,13 @@ def _write_all(fd: int, data: bytes) -> None:
         try:
             data = data[os.write(fd, data) :]
         except BlockingIOError:
-            select.select([], [fd], [])
+            ready([fd], None, select.POLLOUT)
         except OSError:
             return  # Drop the data. Typically, the process that was reading from `fd` has exited.
 
 
 def _catch_signals() -> int:
-    """Install handlers so that signals do nothing but wake up `select`. Return the read end of the wakeup pipe."""
+    """Install handlers so that signals do nothing but wake up `ready`. Return the read end of the wakeup pipe."""
     woken, waking = os.pipe()
     os.set_blocking(waking, False)
     signal.set_wakeup_fd(waking, warn_on_full_buffer=False)

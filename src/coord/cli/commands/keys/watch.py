@@ -35,6 +35,7 @@ FLAGS: Final = (
     Flag("rev", "Start with the changes of this revision; 0 is now.", 0, etcdctl_int_value, "REVISION"),
     Flag("prev-kv", "Also print the previous key and value."),
     Flag("progress-notify", "Periodically print a progress notification while nothing changes."),
+    Flag("no-value", "Run the command without COORD_WATCH_VALUE, so that values may have any size."),
 )
 _END_VARIABLE: Final = "COORD_WATCH_RANGE_END"
 _BAD_NUMBER: Final = "bad number of arguments"
@@ -55,6 +56,7 @@ class WatchArguments:
     prev_kv: bool
     progress_notify: bool
     command: Sequence[str]
+    has_value: bool = True
 
 
 def parse_watch(line: Parsed, environ: Mapping[str, str]) -> WatchArguments:
@@ -69,6 +71,8 @@ def parse_watch(line: Parsed, environ: Mapping[str, str]) -> WatchArguments:
             raise bad_arguments(_NO_COMMAND, "coord watch <key> -- <command> [arguments]")
         command = words[-line.after_dashes :]
         words = words[: -line.after_dashes]
+    elif line.on("no-value"):
+        report_ignored(["--no-value has no effect without a command"])
     key, range_end = _keys_in(environ)
     if range_end and not key:
         raise bad_arguments(f"{KEY_VARIABLE} is empty but got {_END_VARIABLE}={quote(range_end)}")
@@ -91,6 +95,7 @@ def parse_watch(line: Parsed, environ: Mapping[str, str]) -> WatchArguments:
         line.on("prev-kv"),
         line.on("progress-notify"),
         command,
+        has_value=not line.on("no-value"),
     )
 
 
@@ -176,7 +181,7 @@ class _WatchPrinter:
             show(self._printer.watch(WatchEvents(header, batch)))
         if self._arguments.command:
             for event in batch.events:
-                self._commands.run(self._arguments.command, event, batch.revision)
+                self._commands.run(self._arguments.command, event, batch.revision, has_value=self._arguments.has_value)
 
     def _report_canceled(self, error: ApiError, header: Header) -> NoReturn:
         compact_revision = error.compact_revision if isinstance(error, Compacted) else 0
@@ -279,7 +284,7 @@ watch = Command(
 
     A command after '--' runs for every change. It finds the change in COORD_WATCH_REVISION, COORD_WATCH_EVENT_TYPE,
     COORD_WATCH_KEY and COORD_WATCH_VALUE; all but the revision are quoted. It may run 'coord watch' itself. A key or
-    value that does not fit into a variable (128 KiB) is left out, with a warning. When the watch is stopped, its
+    value that does not fit into a variable (128 KiB) ends the watch with an error. When the watch is stopped, its
     command gets SIGTERM, and SIGKILL 3 s later.
 
     Without <key> the watch takes it from COORD_WATCH_KEY and COORD_WATCH_RANGE_END. With -i it reads lines such as

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import select
 import sys
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
@@ -14,6 +13,7 @@ from coord.cli.command import Command, Group
 from coord.cli.commands.monitoring.mixed_clusters import why_mixed
 from coord.cli.flags import Flag, Parsed, etcdctl_int_value, refuse_extra_arguments
 from coord.cli.global_flags import Settings, cluster_errors
+from coord.cli.guardian.process import ready
 from coord.cli.output.printer import EndpointHash, EndpointStatus, Report
 from coord.cli.output.rows import STATUS_HEADER, status_rows
 from coord.cli.public_pages import public_status
@@ -81,7 +81,7 @@ def _addresses(endpoint: str, timeout_s: float) -> list[str]:
         # The endpoint is malformed, or its DNS lookup could not be started. Return no addresses: the command queries
         # the endpoint anyway, and reports the error then.
         return []
-    select.select([lookup], [], [], timeout_s)
+    ready([lookup.fileno()], timeout_s)
     found = {numeric(row)[0] for row in lookup.result} if isinstance(lookup.result, list) else set()
     return sorted({address for address in found if ":" not in address} or found)
 
