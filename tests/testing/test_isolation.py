@@ -8,6 +8,7 @@ import coord
 from coord.client.connection.endpoints import ENDPOINTS_DEFAULT
 from coord.testing.isolation import endpoints_named_by
 from coord.testing.local_node import local_node
+from tests.integration.cluster import NodeProcess
 
 TESTS = """
 import asyncio, os, coord, pytest
@@ -85,3 +86,46 @@ def test_clients_from_before_the_test_are_refused_or_redirected(
 def test_the_default_endpoint_counts_and_a_broken_profile_does_no_harm() -> None:
     variables = {"COORD_ENDPOINTS": "https://n1:1", "COORD_PROFILE": "absent.toml"}
     assert endpoints_named_by(variables) == {ENDPOINTS_DEFAULT, "n1:1"}
+
+
+OF_A_FACTORY = """
+import asyncio, os, coord, pytest
+
+def create_app():
+    return coord.connect_sync(os.environ["REAL"], timeout=60)
+
+async def open_async():
+    async with coord.connect(os.environ["REAL"], timeout=60) as client:
+        await client.put("async", b"")
+
+@pytest.fixture
+def prepared(coord_endpoints):
+    asyncio.run(open_async())
+
+@pytest.mark.coord_allow(os.environ["REAL"])
+def test_allowed(prepared):
+    with create_app() as client:
+        client.put("allowed", b"")
+
+def test_refused(coord_endpoints):
+    for use in (lambda: create_app().put("leak", b""), lambda: asyncio.run(open_async())):
+        with pytest.raises(coord.ConnectionFailed, match=r"must not reach 127.1:.*coord_allow"):
+            use()
+
+@pytest.mark.parametrize("host", ["127.0.0.1", "localhost"])
+def test_local(coord_endpoints, host):
+    with coord.connect_sync(os.environ["REAL"].replace("127.1", host), timeout=60) as client:
+        client.put("local", b"")
+"""
+
+
+@pytest.mark.slow
+def test_a_client_that_a_function_makes_reaches_another_host_only_if_allowed(
+    pytester: pytest.Pytester, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    node = NodeProcess(pytester.mkdir("real"), flags=("--host-whitelist=127.1",))
+    with node, coord.connect_sync(node.endpoint) as client:
+        monkeypatch.setenv("REAL", node.endpoint.replace("127.0.0.1", "127.1"))  # to coord, the name of a host
+        pytester.makepyfile(OF_A_FACTORY)
+        pytester.runpytest_subprocess("--strict-markers").assert_outcomes(passed=4)
+        assert [pair.key for pair in client.range("", prefix=True)] == [b"allowed", b"async", b"local"]

@@ -2,7 +2,7 @@
 
 Hiding the shell's `COORD_…` variables is not enough, because a module may have read them when it was imported, and may
 even have connected already. Such a client is redirected to the test's node if it is a blocking client and the test has
-a real node. Otherwise its calls raise `ConnectionFailed`.
+a real node. Otherwise its calls raise `ConnectionFailed`, and so do those of any other client of another host.
 """
 
 from __future__ import annotations
@@ -11,6 +11,7 @@ import gc
 import os
 from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
+from ipaddress import ip_address
 from typing import Any, Final
 from weakref import WeakSet
 
@@ -33,6 +34,10 @@ type Patch = Callable[[type, str, object], None]
 _OF_ASYNC: Final = "open the async client inside a test or a fixture that uses the fixture coord_endpoints"
 _OF_BLOCKING: Final = (
     "request the fixture coord_endpoints before the client's first use, or coord_node in a fixture with a wider scope"
+)
+_OF_REMOTE: Final = (
+    "give the client the endpoint in coord_endpoints, or, if the test owns that cluster, mark the test with "
+    "@pytest.mark.coord_allow({!r})"
 )
 _OF_EARLIER: Final = "this session, lock or watch was opened before the test began, so open a new one inside the test"
 _of_earlier_tests: Final[WeakSet[BlockingDriver]] = WeakSet()
@@ -81,13 +86,25 @@ def _names(rotation: Rotation) -> set[str]:
     return set(map(str, rotation.endpoints))
 
 
+def _is_local(host: str) -> bool:
+    try:
+        address = ip_address(host)
+    except ValueError:
+        return f".{host.lower().removesuffix('.')}".endswith(".localhost")
+    return address.is_loopback or address.is_unspecified
+
+
 class Isolation:
     """Keeps the clients in one test from reaching endpoints that may belong to a real cluster.
 
-    Those endpoints are the ones in `forbidden`, and those of each blocking client that a module created at import time.
+    Those are the endpoints in `forbidden`, those of each blocking client that a module created at import time, and
+    those on other hosts, unless they are in `allowed`.
     """
 
-    def __init__(self, forbidden: Collection[str], shell_namespace: str, patch: Patch) -> None:
+    def __init__(
+        self, forbidden: Collection[str], allowed: Collection[str], shell_namespace: str, patch: Patch
+    ) -> None:
+        self._allowed = allowed
         self._forbidden = set(forbidden)
         self._shell_namespace = shell_namespace
         self._simulated: set[Rotation] = set()
@@ -96,7 +113,7 @@ class Isolation:
             if driver.is_of_module:
                 self._forbidden |= _names(driver.rotation)
         for driver in existing(BlockingDriver):
-            if _names(driver.rotation) & self._forbidden:
+            if _names(driver.rotation) & self._forbidden or self._remote(driver.rotation):
                 pause_views(driver)
         self._guard(patch)
 
@@ -145,8 +162,15 @@ class Isolation:
             _of_earlier_tests.add(driver)
             self._redirect.add_new(driver)
 
+    def _remote(self, rotation: Rotation) -> set[str]:
+        return {str(one) for one in rotation.endpoints if not _is_local(one.host) and str(one) not in self._allowed}
+
     def _check(self, rotation: Rotation, advice: str) -> None:
-        if rotation not in self._simulated and (found := _names(rotation) & self._forbidden):
+        if rotation in self._simulated:
+            return
+        if not (found := _names(rotation) & self._forbidden) and (found := self._remote(rotation)):
+            advice = _OF_REMOTE.format(",".join(sorted(found)))
+        if found:
             text = f"a test with coord's fixtures must not reach {min(found)}, which may be a real cluster: {advice}"
             raise ConnectionFailed(text, may_pass=False)
 

@@ -27,6 +27,8 @@ def test_each_sample_configuration_is_valid_unchanged(name: str) -> None:
     assert not config.unrecognized
     assert config.backup_dir == "/var/lib/coord-backups"
     assert not config.insecure
+    assert config.trusted_ca_file == config.peer_trusted_ca_file, "or a client needs no credential"
+    assert config.client_cert_optional
     assert all(url.is_tls for url in (*config.listen_client_urls, *config.listen_peer_urls))
     assert [member for member, _ in config.initial_cluster] == list(NAMES)
 
