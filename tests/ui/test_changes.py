@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from urllib.parse import quote
+
 from playwright.sync_api import Page, expect
 
 import coord
@@ -145,3 +147,23 @@ def test_a_delete_dialog_does_not_follow_the_user_to_another_key(page: Page, cli
     page.go_back()
     show(page, "#/keys?key=left/b")
     expect(page.locator("dialog")).to_have_count(0)
+
+
+def test_the_item_of_a_queue_is_not_edited(page: Page, client: coord.BlockingClient) -> None:
+    queue = client.queue("unedited")
+    queue.put(b"work")
+    with client.session(TTL_S) as session, queue.claim(session):
+        (held,) = client.range("unedited/held/item-", prefix=True)
+        show(page, f"#/keys?key={quote(held.key)}")
+        for button in ("Edit", "Review", "Save"):
+            press(page, button)
+        expect(page.locator("dialog")).to_contain_text("belongs to the queue “unedited”")
+        assert client.get(held.key) == held
+
+
+def test_the_change_in_a_long_line_is_marked(page: Page, client: coord.BlockingClient) -> None:
+    for digit in b"12":
+        client.put("long-line", b'["%b", %c, "%b"]' % (b"a" * 470_000, digit, b"b" * 470_000))
+    show(page, "#/keys?key=long-line")
+    expect(page.locator(".compared mark")).to_have_text(["1", "2"])
+    assert len(page.locator(".compared").inner_text()) < 1000

@@ -236,7 +236,8 @@ def test_the_next_user_of_a_tab_does_not_get_the_edit_of_the_previous_one(
         expect(page.locator("textarea")).to_have_value("typed")
         root.user_delete("pay")
         log_in(page, "guest", "password of guest")
-        expect(page.locator("main")).to_contain_text("You do not have permission")
+        expect(page.locator("main")).to_contain_text("There is no key that you may see")
+        assert "pay" not in page.url + page.locator("body").inner_text()
         expect(page.locator("dialog")).to_have_count(0)
         show(page, "#/incidents")
         expect(page.locator("main")).to_contain_text("No incident was found in the events that this view covers.")
@@ -259,6 +260,8 @@ def test_a_login_over_tls_shows_keys_and_outlasts_a_reload(browser: Browser, tmp
                 page.reload()
             assert opened.value.url.startswith("wss://")
             expect(page.locator("pre.value")).to_have_text("hello")
+            press(page, f"Log out {USER}")
+            expect(page.get_by_label("Password")).to_be_visible()
     finally:
         nodes.cleanup()
 
@@ -268,6 +271,42 @@ def test_names_that_differ_look_different(page: Page, client: coord.BlockingClie
     show(page, "#/keys?key=alike/two%20%20spaces")
     expect(page.locator("a.row[title^=alike]")).to_have_text([r"\\xff", r"\xff"])
     assert page.locator(".chosen h2").inner_text() == "alike/two  spaces"
+
+
+def test_a_name_is_typed_as_it_is_shown(page: Page, client: coord.BlockingClient) -> None:
+    names = {b"typed/\xff": r"typed/\xff", rb"typed/\xff": r"typed/\\xff"}
+    names["typed/\t\u202e\U000e0001".encode()] = r"typed/\t\u202e\U000e0001"
+    for key, shown in names.items():
+        show(page, "#/keys")
+        press(page, "New")
+        page.locator("dialog input").fill(shown)
+        press(page, "Review")
+        press(page, "Create")
+        expect(page.locator(".chosen h2")).to_have_text(shown)
+        assert client.get(key)
+    for shown in names.values():
+        page.get_by_label("Search keys").fill(shown)
+        expect(page.locator("a.row")).to_have_text([shown])
+    with client.session(TTL_S) as session, session.lock("back\\slash"):
+        show(page, "#/locks")
+        page.get_by_label("Names that begin with").fill(r"back\\sl")
+        expect(page.get_by_label("Services")).to_contain_text(r"begins with “back\\sl”")
+        expect(page.get_by_label("Locks", exact=True)).to_contain_text("holds")
+
+
+def test_a_link_turns_the_tree_to_its_key_and_another_view_opens_at_its_top(
+    page: Page, client: coord.BlockingClient
+) -> None:
+    client.put_many({f"long/{number:03}": b"" for number in range(400)})
+    page.set_viewport_size({"width": 360, "height": 200})
+    show(page, "#/keys?key=long/350")
+    expect(page.locator(".row[aria-current]")).to_have_text("350")
+    show(page, "#/keys")
+    press(page, "First 100")
+    page.get_by_title("long/099").scroll_into_view_if_needed()
+    assert page.evaluate("scrollY") > 0
+    show(page, "#/cluster")
+    assert page.evaluate("scrollY") == 0
 
 
 def test_keys_values_and_names_stay_text(page: Page, nodes: ProcessCluster) -> None:
@@ -454,7 +493,7 @@ def test_a_long_list_of_clients_takes_under_two_percent_of_the_time(page: Page) 
     page.clock.run_for(10_000)
     page.evaluate("workMs = 0")
     page.clock.run_for(100_000)
-    assert 1000 < page.evaluate("workMs") < 2000
+    assert 300 < page.evaluate("workMs") < 700  # it shares the two percent with the limits and the quotas
 
 
 def test_the_page_and_its_client_work_below_the_path_of_a_proxy(browser: Browser, nodes: ProcessCluster) -> None:

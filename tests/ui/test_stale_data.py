@@ -1,4 +1,4 @@
-"""The page does not show old data as current when its node is cut off or frozen."""
+"""The page does not show old data as current when its node is cut off or frozen, or a list is costly."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from playwright.sync_api import Page, expect
 
 from coord.node.inspect.incidents import FRESH_S
 from tests.integration.processes import ProcessCluster
-from tests.ui.harness import show
+from tests.ui.harness import press, show
 
 
 def test_a_key_is_marked_as_old_while_its_node_is_cut_off(page: Page, nodes: ProcessCluster) -> None:
@@ -48,3 +48,35 @@ def test_a_frozen_node_is_noticed_beside_search_results(page: Page, nodes: Proce
     page.clock.run_for(12_000)
     assert "n1, which served this page, does not answer" in page.locator(".banner").inner_text()
     nodes.resume("n1")
+
+
+def test_search_results_tell_their_time_and_can_be_refreshed(page: Page, nodes: ProcessCluster) -> None:
+    nodes.put("found/old")
+    show(page, "#/keys?search=found/")
+    expect(page.locator(".tree .age time")).to_be_visible()
+    nodes.put("found/new")
+    press(page, "Refresh")
+    expect(page.locator("a.row")).to_have_text(["found/new", "found/old"])
+
+
+def test_a_costly_list_tells_its_time_and_does_not_hold_up_a_cheap_one(page: Page) -> None:
+    show(page, "#/none")
+    page.clock.install(time=0)
+    page.clock.pause_at(3600)
+    page.evaluate(
+        """async () => {
+          const { client } = (await import("/ui/page/session.js")).session, LOCKS = 70, SERVICES = 71;
+          window.locksAsked = 0;
+          client.range = async () => ({ pairs: [] });
+          client.request = async (method) => {
+            if (method === LOCKS) locksAsked++;
+            if (method === SERVICES) await new Promise((resolve) => setTimeout(resolve, 200));
+            return { result: [[], false, 0] };
+          };
+          location.hash = "#/locks";
+        }"""
+    )
+    expect(page.locator("main")).to_contain_text("There is no lock")
+    page.clock.run_for(30_000)
+    assert page.evaluate("locksAsked") > 25
+    expect(page.locator(".card:has(.age) h2")).to_have_text(["Services"])

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from itertools import count
+
 import pytest
 import trio
 import trio.testing
@@ -44,10 +46,11 @@ def test_a_dead_member_is_explained_and_a_second_request_searches_nothing(monkey
     trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0))
 
 
-def test_a_reused_analysis_tells_its_age_and_ends_when_the_quorum_returns() -> None:
+def test_a_reused_analysis_tells_its_age_and_ends_when_a_member_goes_or_returns() -> None:
     async def main() -> None:
         async with open_cluster(3) as cluster, cluster.client(endpoints=["n3"]) as client:
             await cluster.leader()
+            leader_id = (await client.status()).leader_id
             incidents = cluster.node("n3").dispatcher._handlers[Method.INCIDENTS].__self__
 
             async def told() -> tuple[bool, list[str]]:
@@ -59,8 +62,11 @@ def test_a_reused_analysis_tells_its_age_and_ends_when_the_quorum_returns() -> N
                 return is_lost, [text for text in answer.unseen if text.startswith("This analysis")]
 
             assert await told() == (False, [])
-            await cluster.kill("n1", power=False)
+            members = (await client.member_list()).members
+            await client.move_leader(next(one.id for one in members if one.id != leader_id))
             assert await told() == (False, ["This analysis is 5 s old."])
+            await cluster.kill("n1", power=False)
+            assert await told() == (False, [])
             await cluster.kill("n2", power=False)
             assert await told() == (True, [])
             await cluster.start("n1")
@@ -85,5 +91,27 @@ def test_only_root_may_read_events() -> None:
                 assert (await client.incidents()).silent == {}
                 with pytest.raises(PermissionDenied):
                     await client.events()
+
+    trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0))
+
+
+def test_searches_do_not_pause_in_the_first_seconds_after_a_death(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def main() -> None:
+        async with open_cluster(3) as cluster, cluster.client(endpoints=["n3"]) as client:
+            await cluster.leader()
+            incidents = cluster.node("n3").dispatcher._handlers[Method.INCIDENTS].__self__
+            # On a virtual clock a search takes no time, so let each reading of the clock take a millisecond.
+            ticks = count()
+            monkeypatch.setattr(incidents, "clock", lambda clock=incidents.clock: clock() + next(ticks) / 1000)
+
+            async def pauses_after(seconds: float) -> bool:
+                await trio.sleep(seconds)
+                incidents._has_news = True
+                await client.incidents()
+                return incidents._next_search_at > incidents.clock()
+
+            assert await pauses_after(0)
+            await cluster.kill("n1", power=False)
+            assert [await pauses_after(seconds) for seconds in (2, 2, 6)] == [False, False, True]
 
     trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0))

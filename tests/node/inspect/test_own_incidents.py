@@ -151,7 +151,8 @@ async def test_an_answer_says_that_the_newest_events_are_not_read_yet(cluster, r
     await abandon(client, "l")
     await trio.sleep(5)
     summaries, answer = await told(client)
-    assert (summaries, answer.unseen[1:]) == ([], ["The newest events have not been read yet. Try again in 16 s."])
+    assert summaries == []
+    assert answer.unseen[1:] == ["The newest events have not been read yet. An answer in 16 s will cover them."]
     await trio.sleep(16)
     summaries, answer = await told(client)
     assert (len(summaries), answer.unseen[1:]) == (1, [])

@@ -46,6 +46,9 @@ _PAUSE_PER_WORK: Final = 300
 """After a search through the events, the next one waits this many times as long as the last one took, but at most
 `_PAUSE_S_MAX`. Below that cap, this limits searches to 0.3 % of a CPU."""
 _PAUSE_S_MAX: Final = 30.0
+_HURRY_S: Final = 5.0
+"""For this long after a member or the quorum has gone or returned, searches do not pause. That is what an operator
+needs to know first, and the events that explain it, such as an election, take some seconds to happen."""
 _PAGES_MAX: Final = 16 + SAVED_PROCESSES_MAX
 """The most pages of events to fetch from one member in one go. A page holds lines of only one process, so each saved
 earlier process needs an extra page."""
@@ -100,6 +103,7 @@ class Incidents:
     _search: Steps[None] | None = None
     _search_s: float = 0.0
     _next_search_at: float = -inf
+    _hurry_until: float = -inf
     _searched_until: float = 0.0
     """When the events that the last search covered were fetched."""
     _encoded: dict[bool, list[bytes]] = field(factory=dict)
@@ -149,9 +153,9 @@ class Incidents:
     def _take_reports(self, answers: list[Answer]) -> None:
         cluster, now = self.judge(answers)
         before = self._present.get(cluster)
-        if before and before.has_quorum != now.has_quorum:
-            # Whether writes work is what an operator needs to know first, so this news does not wait for the pause.
+        if before and (before.has_quorum, before.answering) != (now.has_quorum, now.answering):
             self._next_search_at = -inf
+            self._hurry_until = self.clock() + _HURRY_S
         self._has_news |= now != before
         self._present = {cluster: now}
 
@@ -216,7 +220,7 @@ class Incidents:
 
     def _not_read_yet(self) -> str:
         wait_s = ceil(max(1, self._next_search_at - self.clock()))
-        return f"The newest events have not been read yet. Try again in {wait_s} s."
+        return f"The newest events have not been read yet. An answer in {wait_s} s will cover them."
 
     def _may_write(self, user: str, prefix: str) -> bool:
         try:
@@ -249,7 +253,8 @@ class Incidents:
             self._search = self._find()
             raise
         self._search_s += self.clock() - began
-        self._next_search_at = self.clock() + min(self._search_s * _PAUSE_PER_WORK, _PAUSE_S_MAX)
+        if began >= self._hurry_until:
+            self._next_search_at = self.clock() + min(self._search_s * _PAUSE_PER_WORK, _PAUSE_S_MAX)
 
     def _find(self) -> Steps[None]:
         explainer = Explainer()

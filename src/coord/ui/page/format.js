@@ -6,6 +6,7 @@ const UTF8 = /[\0-\x7f]+|[\xc2-\xdf][\x80-\xbf]|[\xe0-\xef][\x80-\xbf]{2}|[\xf0-
  * another.
  */
 const HIDDEN = /[\p{Cc}\p{Cf}\p{Zl}\p{Zp}]/gu;
+const ESCAPE = /(\\(?:[\\tnr]|x[\da-fA-F]{2}|u[\da-fA-F]{4}|U000[\da-fA-F]{5}))/;
 const decoder = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
 const whole = new Intl.NumberFormat("en");
 const short = new Intl.NumberFormat("en", { notation: "compact", maximumSignificantDigits: 3 });
@@ -21,7 +22,18 @@ export function printable(name) {
 
 function escapeCharacter(character) {
   const code = character.codePointAt(0);
-  return { 9: "\\t", 10: "\\n", 13: "\\r" }[code] ?? (code < 128 ? `\\x${hex(code, 2)}` : `\\u${hex(code, 4)}`);
+  const long = code > 0xffff ? `\\U${hex(code, 8)}` : `\\u${hex(code, 4)}`;
+  return { 9: "\\t", 10: "\\n", 13: "\\r" }[code] ?? (code < 128 ? `\\x${hex(code, 2)}` : long);
+}
+
+/** Returns the bytes of a name that is typed as `printable` shows it. A backslash that begins no escape stays one. */
+export function parseName(text) {
+  const encoded = (part) => [...new TextEncoder().encode(part)];
+  const unescaped = (part) => {
+    const code = Number.parseInt(part.slice(2), 16);
+    return part[1] === "x" ? [code] : encoded({ t: "\t", n: "\n", r: "\r", "\\": "\\" }[part[1]] ?? String.fromCodePoint(code));
+  };
+  return Uint8Array.from(text.split(ESCAPE).flatMap((part, place) => (place % 2 ? unescaped(part) : encoded(part))));
 }
 
 /** Returns bytes as text, with escapes for what is not UTF-8. The valid parts are passed through `convert`. */

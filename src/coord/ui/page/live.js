@@ -3,11 +3,13 @@
 
 const RETRY_MS = 2000;
 /**
- * A costly source pauses for this many times the total response time of all costly sources. Together they thus use less
- * than 2 % of one of the node's processors.
+ * A costly source pauses for this many times its response time, for each costly source that there is. Together they thus
+ * use less than 2 % of one of the node's processors, and a cheap one does not wait for the others.
  */
 const PAUSE_FACTOR = 70;
 const PAUSE_MS_MAX = 60_000;
+/** A pause up to this length is too short to tell the user about. */
+const UNNOTICED_MS = 2000;
 
 const sources = new Map();
 let needed = new Set();
@@ -88,6 +90,8 @@ class Source {
   /** When `data` was received, in Unix milliseconds. */
   timeMs = 0;
   wasAsked = false;
+  /** Whether the data is refreshed more rarely than a user would expect, or not at all, because loading it is costly. */
+  isSlowed = false;
   /** The last three response times. Their minimum is used, because a single response can be slow by chance. */
   #tookMs = [0, 0, 0];
   #loading;
@@ -146,13 +150,16 @@ class Source {
         after(quietUntil - performance.now());
       });
     } else if (everyMs) {
-      const allMs = [...sources.values()].reduce((sum, source) => sum + source.#costMs(), 0);
-      after(Math.max(everyMs, isCostly ? Math.min(PAUSE_FACTOR * allMs, PAUSE_MS_MAX) : 0));
+      const pauseMs = Math.max(everyMs, isCostly ? this.#costlyPauseMs() : 0);
+      this.isSlowed = pauseMs > Math.max(everyMs, UNNOTICED_MS);
+      after(pauseMs);
+    } else {
+      this.isSlowed = Boolean(isCostly);
     }
   }
 
-  #costMs() {
-    const { isCostly, everyMs } = this.options;
-    return isCostly && everyMs ? Math.max(0, Math.min(...this.#tookMs) - roundTripMs) : 0;
+  #costlyPauseMs() {
+    const costly = [...sources.values()].filter(({ options }) => options.isCostly && options.everyMs);
+    return Math.min(PAUSE_FACTOR * costly.length * (Math.min(...this.#tookMs) - roundTripMs), PAUSE_MS_MAX);
   }
 }

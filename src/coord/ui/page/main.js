@@ -13,8 +13,8 @@ import { live, onDraw, redraw } from "./live.js";
 import { loginForm } from "./login.js";
 import { memberPages, pageOf } from "./methods.js";
 import { badge, notice, state } from "./parts.js";
-import { currentRoute, link } from "./route.js";
-import { logOut, probeNode, session, startSession } from "./session.js";
+import { currentRoute, keepRoutePrivate, link } from "./route.js";
+import { authStatus, currentUser, logOut, session, startSession } from "./session.js";
 
 const VIEWS = [
   { view: "cluster", title: "Cluster", icon: "cluster", render: clusterView },
@@ -25,6 +25,7 @@ const VIEWS = [
 ];
 
 function draw() {
+  keepRoutePrivate(currentUser());
   const route = currentRoute();
   const chosen = VIEWS.find(({ view }) => view === (route.view || "cluster"));
   const title = chosen ? chosen.title + (chosen.more ?? "") : "No such view";
@@ -32,14 +33,14 @@ function draw() {
   // Load the member list in advance, once per connection. If this node goes down, the page can then link to the other
   // members.
   const members = session.needsLogin === false ? live("members", memberPages).data : [];
-  if (session.needsLogin === false) probeNode();
+  if (session.needsLogin !== null) authStatus();
   patch(document.getElementById("app"), [
     h("button.skip", { onclick: () => document.querySelector("main").focus() }, "Skip to the content"),
     topBar(chosen),
     h(".banner", { role: "alert" }, session.lostAtMs > 0 && disconnected(members ?? [])),
-    h("main", { key: route.view, tabindex: -1, class: session.lostAtMs > 0 && "old" },
+    h("main", { key: route.view, tabindex: -1, class: session.lostAtMs > 0 && "old", mounted: () => scrollTo(0, 0) },
       !session.needsLogin && h("h1.unseen", title), content(chosen, route)),
-    !session.needsLogin && changeDialog(),
+    session.needsLogin === false && changeDialog(),
   ]);
 }
 
@@ -50,7 +51,6 @@ function content(chosen, route) {
 }
 
 function topBar(chosen) {
-  const { client } = session;
   const tab = (one, place) =>
     h("a", { href: link({ view: one.view }), "aria-current": one === chosen ? "page" : null, "aria-keyshortcuts": place + 1, title: `Press ${place + 1}` },
       icon(one.icon), h("span", one.title, one.more && h("span.more", one.more)));
@@ -60,7 +60,7 @@ function topBar(chosen) {
     h(".status",
       session.isReadOnly && badge("Read-only", "", "lock"),
       connectionBadge(),
-      client.user && !session.needsLogin && h("button.quiet", { onclick: logOut }, `Log out ${printable(client.user)}`),
+      currentUser() && h("button.quiet", { onclick: logOut }, `Log out ${printable(currentUser())}`),
       h("button.quiet", { onclick: switchTheme, "aria-label": "Switch between light and dark", title: "Light or dark" }, icon("theme"))));
 }
 
@@ -109,5 +109,7 @@ addEventListener("hashchange", () => {
   dropUnlessEdited();
   redraw();
 });
-addEventListener("beforeunload", (event) => isEdited() && event.preventDefault());
+// Two entries of the history may show the same URL, as `keepRoutePrivate` has left them.
+addEventListener("popstate", redraw);
+addEventListener("beforeunload", (event) => isEdited() && session.needsLogin !== null && event.preventDefault());
 addEventListener("keydown", onKey);

@@ -2,7 +2,7 @@
 
 import { ask } from "./session.js";
 
-const RANGE = 20, TXN = 21, MEMBER_LIST = 42, LOCKS = 70, SERVICES = 71, OVERVIEW = 72, QUOTA_LIST = 74;
+const RANGE = 20, TXN = 21, MEMBER_LIST = 42, USER_GET = 64, ROLE_GET = 66, LOCKS = 70, SERVICES = 71, OVERVIEW = 72, QUOTA_LIST = 74;
 const DISK_USAGE = 75, KEY_LIST = 76, CONNECTIONS = 77, INCIDENTS = 80, HISTORY = 81, LIMIT_USE = 93;
 export const BY_NAME = [0, 0], OLDEST_FIRST = [1, 2]; // a range's sort order and sort target
 
@@ -21,6 +21,15 @@ export async function memberPages() {
 export function pageOf({ urls }) {
   const url = urls.find((one) => /^https?:\/\/[^/?#@]+\/?$/.test(one));
   return url && `${url.replace(/\/$/, "")}/ui`;
+}
+
+export function rolesOf(user) {
+  return ask(USER_GET, [user]);
+}
+
+/** Resolves to the `[key, rangeEnd]` of each range that a role may write. */
+export async function writableBy(role) {
+  return (await ask(ROLE_GET, [role])).filter(([, , type]) => type > 0).map(([key, rangeEnd]) => [key, rangeEnd]);
 }
 
 export async function overview(withSeries) {

@@ -57,14 +57,17 @@ export function silentMembers(silent, what) {
   return names.length > 0 && notice("warn", `${what} of ${names.join(", ")} are missing.`);
 }
 
-/** Renders a live source's data with `render`, or shows why there is no data. Stale data is marked with a warning. */
-export function loaded({ data, error, timeMs, options }, render) {
+/** Renders a live source's data with `render`, or shows why there is no data. Data that may be stale shows its time. */
+export function loaded(source, render) {
+  const { data, error, timeMs, options } = source;
   const isConnected = session.client.state === "connected";
   if (error?.code === "PermissionDenied") return state("lock", "You do not have permission to see this", sentence(error.message));
   if (data !== undefined) {
     const isOld = Boolean(error) && isConnected;
     return h(".loaded", { key: "loaded" },
       isOld && notice("warn", `This data is out of date: it is from ${clock(timeMs)}. ${sentence(error.message)}`),
+      source.isSlowed && !isOld && h("p.note.age", "Not live: as of ", time(timeMs), " ",
+        h("button.small", { onclick: () => source.refresh() }, "Refresh")),
       h(".content", { class: isOld && "old" }, render(data)));
   }
   if (error && options.isManual) return state("warn", "The node could not answer this", sentence(error.message));

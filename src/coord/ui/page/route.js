@@ -34,6 +34,20 @@ export function replaceRoute(changes) {
 }
 
 /**
+ * Shows the parameters of a URL, such as a key or a search, only to the user who first visited it. Anybody else who
+ * comes to this entry of the tab's history gets the bare view. `user` is "" if nobody is logged in.
+ */
+export function keepRoutePrivate(user) {
+  const visit = history.state;
+  if (!visit) {
+    if (user) history.replaceState({ user, hash: location.hash }, "");
+    return;
+  }
+  const hash = visit.user === user ? visit.hash : visit.hash.split("?")[0];
+  if (hash !== location.hash) history.replaceState(visit, "", hash);
+}
+
+/**
  * Percent-encodes a key for use in links and as a row id. `encodeURIComponent` cannot encode keys that are not UTF-8.
  */
 export function escapeKey(key) {

@@ -1,34 +1,48 @@
 // The page's single client connection, and the state of the login.
 
 import { connect } from "../coord.js";
+import { handOver, takeOver } from "./handover.js";
 import { forgetAll, live, redraw, setActive } from "./live.js";
+import { keepRoutePrivate } from "./route.js";
 
 const AUTH_STATUS = 60;
 const PROBE_INTERVAL_MS = 5000;
-/**
- * The name under which the login token is kept in `sessionStorage`, which is cleared with the tab. A cookie would be
- * sent to every port of this host. The name includes the page's path, so nodes behind one proxy have separate logins.
- */
-const LOGIN_ITEM = `coord.login${new URL("../..", import.meta.url).pathname.slice(0, -1)}`;
+
+/** The `{user, token}` that a reload keeps, or null. */
+let login = null;
 
 export const session = {
   client: null,
   isReadOnly: document.documentElement.dataset.ui !== "on",
-  /** Whether the login form must be shown. It is null until the node has reported whether authentication is enabled. */
+  /** Whether the login form must be shown. It is null until the node has told, and while the page ends. */
   needsLogin: null,
   /** When the connection was lost, in Unix milliseconds, or 0. */
   lostAtMs: 0,
 };
 
 export function startSession() {
-  const login = JSON.parse(storage()?.getItem(LOGIN_ITEM) ?? "{}");
+  login = takeOver();
   session.client = connect({ name: "coord page", ...login, onState });
   document.onvisibilitychange = updateActivity;
+  addEventListener("pagehide", onLeave);
+}
+
+function onLeave({ persisted }) {
+  if (!login) return;
+  if (!persisted) return handOver(login);
+  // The browser keeps this page for its Back button. Empty the page now, and start afresh if the tab returns.
+  session.client.close("you have left the page");
+  setNeedsLogin(null);
+  addEventListener("pageshow", logOut);
+}
+
+/** Returns the user who is logged in, or "". */
+export function currentUser() {
+  return login?.user ?? "";
 }
 
 export async function logIn(user, password) {
-  const token = await session.client.login(user, password);
-  storage()?.setItem(LOGIN_ITEM, JSON.stringify({ user, token }));
+  login = { user, token: await session.client.login(user, password) };
   setNeedsLogin(false);
 }
 
@@ -37,16 +51,22 @@ export async function logIn(user, password) {
  * data.
  */
 export function logOut() {
-  storage()?.removeItem(LOGIN_ITEM);
+  setNeedsLogin(null);
+  keepRoutePrivate("");
   location.reload();
 }
 
 /**
- * Asks the node something cheap every few seconds. A frozen node keeps its connection open, so the page notices it only
- * by an unanswered request, and a view may send none for a long time.
+ * Asks the node every few seconds whether authentication is enabled, and returns the data source. That also finds a
+ * frozen node, which keeps its connection open, while a view may send no request for a long time.
  */
-export function probeNode() {
-  live("probe", () => session.client.request(AUTH_STATUS), { everyMs: PROBE_INTERVAL_MS });
+export function authStatus() {
+  const load = async () => {
+    const [isOn, revision] = await ask(AUTH_STATUS);
+    if (!isOn && session.needsLogin) setNeedsLogin(false);
+    return { isOn, revision };
+  };
+  return live("auth status", load, { everyMs: PROBE_INTERVAL_MS });
 }
 
 /** Sends a request, and resolves to its result. If the node demands a login, the login form is shown. */
@@ -71,11 +91,11 @@ async function onState(state) {
   // A node that has not joined a cluster yet cannot report its auth status. Assume that no login is needed, so that the
   // views can show what the node is waiting for.
   const [isOn] = await ask(AUTH_STATUS).catch(() => [false]);
-  setNeedsLogin(isOn && !session.client.user);
+  setNeedsLogin(isOn && !(login && session.client.user));
 }
 
 function setNeedsLogin(value) {
-  if (value) storage()?.removeItem(LOGIN_ITEM);
+  if (value !== false) login = null;
   if (value !== session.needsLogin) forgetAll();
   session.needsLogin = value;
 }
@@ -83,13 +103,4 @@ function setNeedsLogin(value) {
 function updateActivity() {
   setActive(session.client.state === "connected" && !document.hidden);
   redraw();
-}
-
-/** Returns `sessionStorage`, or null. Accessing it throws in a browser that blocks cookies. */
-function storage() {
-  try {
-    return sessionStorage;
-  } catch {
-    return null;
-  }
 }

@@ -1,16 +1,16 @@
 // The dialog that edits a key and asks for confirmation. Each change is one transaction, which succeeds only if the key
 // is still at the revision that the user saw.
 
-import { bytes, compare, op } from "../coord.js";
+import { compare, op } from "../coord.js";
 import { ownerOf } from "../page/catalog.js";
 import { h } from "../page/dom.js";
-import { printable, sentence } from "../page/format.js";
+import { parseName, printable, sentence } from "../page/format.js";
 import { redraw, refreshAll } from "../page/live.js";
 import { notice } from "../page/parts.js";
 import { linkToKey } from "../page/route.js";
 import { ask, checked, session } from "../page/session.js";
 import { diff } from "./diff.js";
-import { OF_LOCK, isOfLock, revertRefusal } from "./refusals.js";
+import { OF_LOCK, isOfLock, ownedRefusal, revertRefusal } from "./refusals.js";
 import { brokenJson, editorFor } from "./value.js";
 
 const NOTHING = new Uint8Array();
@@ -131,7 +131,7 @@ function once(event) {
 function fields() {
   const { editor, name } = change;
   return h(".fields",
-    name !== undefined && h("label.field", "Key",
+    name !== undefined && h("label.field", "Key, in which \\\\ is a backslash and \\xff a byte",
       h("input.mono", { value: name, required: true, spellcheck: "false", oninput: (event) => (change.name = event.target.value) })),
     h("label.field", `Value, as ${editor.format}`,
       h("textarea.mono", { value: editor.text, rows: 12, spellcheck: "false", oninput: (event) => (editor.text = event.target.value) })));
@@ -145,7 +145,7 @@ async function onsubmit(event) {
   redraw();
   try {
     if (mine.value === undefined) {
-      if (mine.name !== undefined) mine.key = bytes(mine.name);
+      if (mine.name !== undefined) mine.key = parseName(mine.name);
       mine.value = mine.editor.parse(mine.editor.text);
     } else if (await apply(mine)) {
       if (change === mine) end();
@@ -163,9 +163,12 @@ async function onsubmit(event) {
  * got a lease, or its queue may have been created, since the dialog was opened.
  */
 async function refusalOf({ key, pair, base, version, value }) {
-  if (version) return revertRefusal(await checked(ownerOf(key)), pair, version);
+  if (!value) return "";
+  const owner = await checked(ownerOf(key));
+  if (version) return revertRefusal(owner, pair, version);
+  if (owner) return ownedRefusal(owner, "written", "coord put");
   // Without its lease, the key of a released lock would block etcd's clients for ever.
-  return value && !pair && isOfLock(base) ? OF_LOCK : "";
+  return !pair && isOfLock(base) ? OF_LOCK : "";
 }
 
 /**

@@ -6,6 +6,7 @@ import { hex, printable, size } from "../page/format.js";
 import { live } from "../page/live.js";
 import { history } from "../page/methods.js";
 import { NONE, badge, choices, facts, loaded, state, table, time } from "../page/parts.js";
+import { mayChange } from "../page/rights.js";
 import { escapeKey, linkWith, replaceRoute, unescapeKey } from "../page/route.js";
 import { checked, session } from "../page/session.js";
 import { edit, remove, revert } from "./change.js";
@@ -24,7 +25,7 @@ export function keyPanel(route) {
   const source = live(`key ${route.key}`, () => checked(session.client.range(key)), { everyMs: 1000, watch });
   return [
     h("a.back", { href: linkWith({ key: "", from: "", to: "", until: "", as: "" }) }, "‹ All keys"),
-    h("header", h("h2.mono", printable(key)), source.data?.pairs[0] && !session.isReadOnly && h(".actions",
+    h("header", h("h2.mono", printable(key)), mayChange(key) && source.data?.pairs[0] && h(".actions",
       h("button", { onclick: () => edit(source.data.pairs[0]) }, "Edit"),
       h("button.danger", { onclick: () => remove(source.data.pairs[0]) }, "Delete"))),
     loaded(source, ({ pairs: [pair] }) => [
@@ -80,7 +81,7 @@ function versions({ versions: all, next, compacted }, key, pair, route) {
     "aria-label": `Compare ${name} revision ${one.modRevision}`, onchange: () => replaceRoute({ [name]: one.modRevision }) });
   const change = ({ version }) => (version === 0 ? badge("deleted", "bad") : version === 1 ? badge("created", "good", "plus") : badge("changed"));
   const owner = live(`owner ${route.key}`, () => ownerOf(key), { inputs: all[0].modRevision }).data;
-  const canRevert = (one) => !session.isReadOnly && owner !== undefined && one.version > 0 && one.modRevision !== pair?.modRevision
+  const canRevert = (one) => mayChange(key) && owner !== undefined && one.version > 0 && one.modRevision !== pair?.modRevision
     && !revertRefusal(owner, pair, one);
   const refusals = new Set(all.filter((one) => one.version > 0).map((one) => revertRefusal(owner, pair, one)));
   return [

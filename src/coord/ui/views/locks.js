@@ -1,7 +1,8 @@
 // Who holds each lock and who waits, and the instances of each service.
 
+import { nameOf } from "../page/catalog.js";
 import { h } from "../page/dom.js";
-import { count, hex, printable, seconds, strict } from "../page/format.js";
+import { count, hex, lenient, parseName, printable, seconds } from "../page/format.js";
 import { live } from "../page/live.js";
 import { locks, services } from "../page/methods.js";
 import { NONE, allowed, badge, card, command, loaded, meter, searchField, state, table, time } from "../page/parts.js";
@@ -12,20 +13,20 @@ import { runsCard } from "./runs.js";
 const CUT = "There are more. Type the beginning of a name to find them.";
 
 export function locksView(route) {
-  const prefix = unescapeKey(route.prefix), inputs = route.prefix;
+  const typed = lenient(unescapeKey(route.prefix)), prefix = parseName(typed), inputs = route.prefix;
   const held = live("locks", () => locks(prefix), { everyMs: 1000, isCostly: true, inputs });
   const served = live("services", () => services(prefix), { everyMs: 2000, isCostly: true, inputs });
   const none = (kind) => (inputs ? `No ${kind}${allowed()} begins with “${printable(prefix)}”` : `There is no ${kind}${allowed()}`);
   return [
-    searchField("Names that begin with", strict(prefix) ?? "", (text) => replaceRoute({ prefix: escapeKey(text) })),
+    searchField("Names that begin with", typed, (text) => replaceRoute({ prefix: escapeKey(text) })),
     card("Locks", "with semaphores and elections", loaded(held, (found) => (found.locks.length
       ? [lockTable(found), found.more && h("p.note", CUT)]
       : state("lock", none("lock"), command("coord lock report -- sleep 60"))))),
     card("Services", "and their instances", loaded(served, (found) => (found.services.length
       ? [serviceTable(found.services), found.more && h("p.note", CUT)]
       : state("service", none("service"), command("coord register api 10.0.0.5:80"))))),
-    queuesCard(strict(prefix) ?? ""),
-    runsCard(strict(prefix) ?? ""),
+    queuesCard(nameOf(prefix)),
+    runsCard(nameOf(prefix)),
   ];
 }
 

@@ -14,7 +14,7 @@ const FIRST_KEYS = 100, CLOCK_AHEAD_MS = 86_400_000, READS_MAX = 64, INTERVALS_M
 
 /** Shows the queues whose names begin with `search`. */
 export function queuesCard(search) {
-  const source = live("queues", () => load(nameOf(search)), { everyMs: 3000, isCostly: true, inputs: search });
+  const source = live("queues", () => load(search), { everyMs: 3000, isCostly: true, inputs: search });
   return card("Queues", "and their items", loaded(source, ({ rows, more }) => [
     rows.length ? queueTable(rows) : state("folder", `No queue${allowed()} was found`),
     more && h("p.note", "There are more queues. Type the beginning of a name to find them."),

@@ -1,6 +1,6 @@
 // The last runs of the jobs of `coord once`. client/work_keys/records.py defines their keys.
 
-import { jobs, keyOf, nameOf, readEach } from "../page/catalog.js";
+import { jobs, keyOf, readEach } from "../page/catalog.js";
 import { h } from "../page/dom.js";
 import { duration, lenient, printable } from "../page/format.js";
 import { live } from "../page/live.js";
@@ -13,7 +13,7 @@ const TONES = new Map([["running", "info"], ["succeeded", "good"], ["failed", "b
 
 /** Shows all runs of the job called `search`, and the newest run of each job whose name begins so. */
 export function runsCard(search) {
-  const source = live("runs", () => load(nameOf(search)), { everyMs: 3000, isCostly: true, inputs: search });
+  const source = live("runs", () => load(search), { everyMs: 3000, isCostly: true, inputs: search });
   return card("Runs", "of coord once", loaded(source, ({ rows, more }) => [
     rows.length ? runTable(rows) : state("clock", `No run${allowed()} was found`, command("coord once report --every 1h -- date")),
     more && h("p.note", "There are more jobs. Type the beginning of a name to find them."),
@@ -64,7 +64,7 @@ function parse(value) {
 
 function runTable(rows) {
   return table([
-    { title: "Name", cell: ({ name }) => h("a.mono", { href: linkWith({ prefix: escapeKey(keyOf(name)) }), title: "Show its last runs" }, printable(keyOf(name))) },
+    { title: "Name", cell: ({ name }) => h("a.mono", { href: linkWith({ prefix: escapeKey(printable(keyOf(name))) }), title: "Show its last runs" }, printable(keyOf(name))) },
     { title: "For", cell: (run) => [h("span.mono", printable(run.id)), run.is_early === true && h(".detail", "ran too early, because a clock was wrong")] },
     { title: "Status", cell: (run) => [badge(run.status, TONES.get(run.status)), run.isOverdue === true && badge("next run is overdue", "warn"), run.error !== "" && h(".detail", printable(run.error))] },
     { title: "Client", cell: (run) => printable(run.client) },
