@@ -139,6 +139,10 @@ def test_other_clients_and_a_given_fence_are_exempt(clients):
         (lambda client: client.lock("a"), lambda client: client.lock("a", "b"), True),
         (lambda client: client.lock("a", "b"), lambda client: client.lock("a"), False),
         (lambda client: client.read_lock("a"), lambda client: client.write_lock("a"), True),
+        (lambda client: client.read_lock("a"), lambda client: client.read_lock("a"), True),
+        (lambda client: client.write_lock("a"), lambda client: client.read_lock("a"), False),
+        (lambda client: client.lock("a"), lambda client: client.semaphore("a", 2), False),
+        (lambda client: client.lock("a/read"), lambda client: client.lock("a"), False),
     ],
 )
 def test_work_that_takes_the_same_lock_again_is_free_of_the_old_block(client, first, second, is_free):
