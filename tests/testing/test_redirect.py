@@ -415,3 +415,17 @@ def test_a_late_import_may_write_back_what_the_test_has_set(
     """
     passes(pytester, tests)
     assert keys(real) == [b"own"]
+
+
+def test_an_acquired_lock_fences_no_later_test(pytester: pytest.Pytester, real: coord.BlockingClient) -> None:
+    tests = """
+        from app import client, kept
+
+        def test_first(coord_endpoints):
+            client.put("k", b"")
+            kept.append(client.lock("left").acquire())
+
+        def test_second(coord_endpoints):
+            client.put("k", b"")
+    """
+    passes(pytester, tests, app='kept = [client.lock("at import").acquire()]')

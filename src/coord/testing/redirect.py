@@ -94,6 +94,7 @@ def _changing(driver: BlockingDriver) -> Iterator[None]:
     The client's cached views are paused before the block, and the state of its queues is reset after it.
     """
     pause_views(driver)
+    driver.redirects += 1
     yield
     # Reset the state that the client's work queues share, because it belongs to the previous cluster. Do so in place,
     # because each existing queue object holds a reference to it.
