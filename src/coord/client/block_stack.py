@@ -37,7 +37,7 @@ class BlockStack[Block: Stacked]:
     trouble with a buried block must all be visited again.
     """
 
-    __slots__ = ("_known", "hidden")
+    __slots__ = ("_known", "_sweep_at", "hidden")
     _trouble: ClassVar[object] = object()
 
     def __init__(self, hidden: Self | None = None) -> None:
@@ -46,6 +46,9 @@ class BlockStack[Block: Stacked]:
         self._known: tuple[tuple[Block, ...], tuple[Block, ...], object] = (), (), BlockStack._trouble
         """All blocks, the buried ones that writes must check, and the `_trouble` as of which those were picked. Other
         threads read these, so they are replaced together."""
+        self._sweep_at = 0
+        """All blocks are visited again once there are this many. Buried ones that other threads end would otherwise
+        pile up unnoticed."""
 
     @staticmethod
     def note_trouble() -> None:
@@ -61,12 +64,13 @@ class BlockStack[Block: Stacked]:
         if len(blocks) <= _TOP:
             return [block for block in blocks if block.counts]
         found = picked + blocks[-_TOP:]
-        if trouble is BlockStack._trouble and all(block.counts for block in found):
+        if trouble is BlockStack._trouble and len(blocks) < self._sweep_at and all(block.counts for block in found):
             return found
         trouble = BlockStack._trouble
         blocks = tuple(block for block in blocks if block.counts)
         picked = _pick(blocks[:-_TOP], picked)
         self._known = blocks, picked, trouble
+        self._sweep_at = 2 * len(blocks)
         return picked + blocks[-_TOP:]
 
     def plus(self, new: Block) -> Self:
@@ -110,6 +114,7 @@ class BlockStack[Block: Stacked]:
     def _with(self, blocks: tuple[Block, ...], picked: tuple[Block, ...], trouble: object, hidden: Self | None) -> Self:
         stack = type(self)(hidden)
         stack._known = blocks, picked, trouble
+        stack._sweep_at = self._sweep_at
         return stack
 
 

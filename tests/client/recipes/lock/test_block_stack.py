@@ -94,3 +94,13 @@ def test_blocks_that_have_ended_elsewhere_do_not_pile_up():
         stack = stack.plus(block := Block())
         block.is_running = False
     assert len(stack._known[0]) == 1
+
+
+def test_buried_blocks_that_have_ended_elsewhere_do_not_pile_up():
+    running = [Block() for _ in range(20)]
+    stack = stack_of([Block(), *running])
+    for _ in range(500):
+        running.append(Block())
+        stack = stack.plus(running[-1])
+        running.pop(0).is_running = False
+    assert len(stack._known[0]) < 50
