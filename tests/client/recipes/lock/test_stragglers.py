@@ -483,3 +483,13 @@ def test_a_write_of_a_barrier_that_the_end_of_its_block_overtakes(is_normal):
             steps.throw(FenceLost("", b"other", 1))
 
     run_scenario(scenario)
+
+
+def test_ctrl_c_as_a_lock_is_entered_leaves_no_block(client, monkeypatch):
+    def interrupt(*_):
+        raise KeyboardInterrupt
+
+    monkeypatch.setattr("coord.client.recipes.lock.lock.Block", interrupt)
+    with pytest.raises(KeyboardInterrupt):
+        client.lock("a").acquire()
+    assert can_write(client)
