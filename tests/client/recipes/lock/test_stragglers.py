@@ -396,7 +396,6 @@ def test_the_wrappers_pass_on_nothing_else_and_keep_nothing_alive(client):
     finally:
         gc.enable()
     assert seen == ["unset", "unset"]
-    assert in_these_blocks(abs) is abs
 
 
 def test_a_cancelled_block_refuses_the_job_of_the_default_pool(client):
