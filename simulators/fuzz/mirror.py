@@ -28,6 +28,17 @@ class Stopped(Exception):
     """Ends the mirror."""
 
 
+class Leased(bytes):
+    """A value whose key has a lease."""
+
+    lease = 7
+
+
+def lease_of(value: bytes | None) -> int:
+    """Return the lease of the key that has this value."""
+    return value.lease if isinstance(value, Leased) else 0
+
+
 @define(eq=False)
 class InMemory(Cluster):
     """Answers the calls of a mirror. `before` runs before each. An answer above `slow_bytes` takes too long."""
@@ -40,6 +51,9 @@ class InMemory(Cluster):
     compacted: int = 0
     watched: int = 0
     """The next revision of the watch."""
+    is_lease_alive: bool = False
+    events: dict[int, list[tuple[bytes, bytes | None]]] = field(factory=dict)
+    """The events of the revisions that change a key twice."""
 
     @classmethod
     def new(cls, role: str) -> InMemory:
@@ -61,18 +75,36 @@ class InMemory(Cluster):
         """Return what a mirror copies."""
         return {key: value for key, (value, _) in self.at().items() if not key.startswith(CHECKPOINTS)}
 
+    def write(self, events: list[tuple[bytes, bytes | None]]) -> None:
+        """Add a revision, which may change a key twice."""
+        self.history.append(dict(events))
+        self.events[self.newest] = events
+
     def call(self, path: str, body: Json, bytes_max: int = 0) -> Json:
         """See `Cluster`."""
         self.before()
         answer: Json = {"version": "3.4.23", "succeeded": True}
         if path == "kv/range":
             answer = self._range(body)
+        elif path == "lease/timetolive":
+            answer = {"grantedTTL": 60 * self.is_lease_alive}
         elif path == "kv/txn" and not self._holds(body["compare"]):
             answer["succeeded"] = False
         elif path == "kv/txn" and body["success"]:
-            writes = [one.get("request_put") or one["request_delete_range"] for one in body["success"]]
+            writes = [one.get("request_put") or one["request_delete_range"] for one in self._flat(body["success"])]
+            assert len({one["key"] for one in writes}) == len(writes), "a transaction has a key twice"
             self.history.append({b64decode(w["key"]): b64decode(w["value"]) if "value" in w else None for w in writes})
         return {**answer, "header": {"revision": self.newest}}
+
+    def _flat(self, operations: list[Json]) -> Iterator[Json]:
+        """Yield the writes to make. A nested transaction spares a key that has a certain lease."""
+        for one in operations:
+            if (nested := one.get("request_txn")) is None:
+                yield one
+                continue
+            (compare,) = nested["compare"]
+            if lease_of(self.values().get(b64decode(compare["key"]))) != int(compare["lease"]):
+                yield from nested["success"]
 
     def _holds(self, compares: list[Json]) -> bool:
         found = self.at()
@@ -86,7 +118,8 @@ class InMemory(Cluster):
         key = b64decode(body["key"])
         if 0 < revision < self.compacted:
             raise Compacted("compacted")
-        found = [one for one in self.at(revision).items() if (one[0] >= key if "range_end" in body else one[0] == key)]
+        end = b64decode(body["range_end"]) if "range_end" in body else key + b"\0"
+        found = [one for one in self.at(revision).items() if key <= one[0] and (one[0] < end or end == b"\0")]
         page = found[: int(body.get("limit", 1))]
         size_bytes = sum(len(value) for _, (value, _) in page)
         self.largest_bytes = max(self.largest_bytes, size_bytes)
@@ -94,6 +127,7 @@ class InMemory(Cluster):
             raise MirrorError("no answer in time", is_transient=True)
         kvs = [
             {"key": text(key), "value": text(value), "mod_revision": at, "create_revision": self._created(key, at)}
+            | {"lease": lease_of(value)}
             for key, (value, at) in page
         ]
         return {"kvs": kvs, "more": len(page) < len(found)}
@@ -120,8 +154,8 @@ class InMemory(Cluster):
                 raise Compacted("compacted")
             self.watched += 1
             events = [
-                Event(revision, key, value)
-                for key, value in self.history[revision].items()
+                Event(revision, key, value, lease_of(value))
+                for key, value in self.events.get(revision, self.history[revision].items())
                 if value is not None or revision > self.compacted
             ]
             if events:
@@ -168,8 +202,7 @@ def try_compactions(randomness: random.Random) -> None:
         with suppress(Stopped):
             begun(source, target, is_replacing=is_replacing).run()
 
-    tick_s, engine.TICK_S = engine.TICK_S, 0.0  # type: ignore[misc]
-    try:
+    with _checking_always():
         for calls, writes in (*((randomness.randrange(60), randomness.choice((0.1, 0.3))) for _ in range(4)), (200, 0)):
             if has_foreign := CHECKPOINTS in target.at() and randomness.random() < 0.1:
                 target.history.append({b"foreign": b""})
@@ -183,9 +216,108 @@ def try_compactions(randomness: random.Random) -> None:
             assert has_foreign == (b"foreign" in target.values()), "the mirror has deleted somebody else's key"
             if is_refused or has_foreign:
                 run(200, 0, is_replacing=True)
+    assert target.values() == source.values(), "the target is not as the source"
+
+
+def try_leases(randomness: random.Random) -> None:
+    """No stop or compaction needs an operator while only keys with a lease are deleted. Any other key then does.
+
+    Other keys gain and lose leases, and revisions change a key twice.
+    """
+    source = InMemory.new("source")
+    target = InMemory.new("target")
+    source.history.append({b"lasting": Leased(b"same")})
+    calls_left = 0
+
+    def event() -> tuple[bytes, bytes | None]:
+        value = b"%d" % randomness.randrange(2)
+        if randomness.random() < 0.3:
+            return b"setting-%d" % randomness.randrange(3), randomness.choice((value, Leased(value)))
+        return b"session-%d" % randomness.randrange(8), randomness.choice((None, Leased(value)))
+
+    def before_call(writes: float) -> None:
+        nonlocal calls_left
+        if (calls_left := calls_left - 1) < 0:
+            raise Stopped
+        while randomness.random() < writes:
+            source.write([event() for _ in range(randomness.choice((1, 1, 8)))])
+        if randomness.random() < writes / 3:
+            source.compacted = max(source.compacted, source.newest - randomness.randrange(3))
+
+    def run(calls: int, writes: float) -> str:
+        nonlocal calls_left
+        calls_left = calls
+        source.before = target.before = lambda: before_call(writes)
+        try:
+            begun(source, target).run()
+        except CommandError as error:
+            return error.text
+        except Stopped:
+            pass
+        return ""
+
+    with _checking_always():
+        for _ in range(6):
+            assert not (refusal := run(randomness.randrange(60), randomness.choice((0.1, 0.3)))), refusal
+        source.history.append({b"lasting": b"same"})
+        source.compacted = max(source.compacted, source.newest * randomness.randrange(2))
+        assert not (refusal := run(400, 0)), refusal
+        assert target.values() == source.values(), "the target is not as the source"
+        source.history += [{key: None for key in source.values() if not key.startswith(b"setting")}, {}]
+        source.compacted = source.newest
+        assert run(100, 0).endswith(": 'lasting'"), "the mirror has not refused for exactly the key without a lease"
+
+
+@contextmanager
+def _checking_always() -> Iterator[None]:
+    tick_s, engine.TICK_S = engine.TICK_S, 0.0  # type: ignore[misc]
+    try:
+        yield
     finally:
         engine.TICK_S = tick_s  # type: ignore[misc]
-    assert target.values() == source.values(), "the target is not as the source"
+
+
+def try_damage(randomness: random.Random) -> None:
+    """A running mirror ends with an equal target, or names a key that somebody else has changed or deleted.
+
+    The target also compacts, and has revisions that change no mirrored key.
+    """
+    source = InMemory.new("source")
+    target = InMemory.new("target")
+    keys = [b"%d" % number for number in range(8)]
+    source.history.append({key: randomness.choice((b"first", Leased(b"first"))) for key in keys})
+    mirror = begun(source, target)
+    damaged: set[bytes] = set()
+    calls = iter(range(300))
+    gaps = randomness.choice((0, 0.3))
+
+    def before_call() -> None:
+        if (call := next(calls, None)) is None:
+            raise Stopped
+        if call > 100 or not mirror.checkpoint.revision:
+            return
+        if randomness.random() < 0.05:
+            source.history.append({randomness.choice(keys): randomness.choice((None, b"%d" % source.newest))})
+        if randomness.random() < gaps:
+            target.history.append({})
+        if randomness.random() < 0.02 and (key := randomness.choice(keys)) in target.values():
+            damaged.add(key)
+            target.history.append({key: randomness.choice((None, b"theirs"))})
+        if randomness.random() < 0.1:
+            target.compacted = target.newest
+
+    source.before = target.before = before_call
+    refusal = ""
+    try:
+        with _checking_always(), suppress(Stopped):
+            mirror.run()
+    except CommandError as error:
+        refusal = error.text
+    if refusal:
+        named = {key.strip("'").encode() for key in refusal.rpartition(": ")[2].split(", ")}
+        assert named <= damaged, f"the mirror has refused for no reason: {refusal}"
+    else:
+        assert target.values() == source.values(), "the mirror runs on with a target that differs"
 
 
 def try_other_writers(randomness: random.Random) -> None:

@@ -167,6 +167,18 @@ MUTANTS: Final = (
         ("coord.copying.mirror.own_writes", "revision == self._verified_at + 1", "revision > self._verified_at"),
     ),
     _mutant(
+        "take each change in a mirror's target for its own",
+        "etcd",
+        _MIRROR + "test_no_mirror_runs_on_with_a_damaged_target",
+        ("coord.copying.mirror.target_watch", "revision == self._seen + 1", "revision > self._seen"),
+    ),
+    _mutant(
+        "take each key that a compacted source lacks for one that had a lease",
+        "etcd",
+        _MIRROR + "test_only_copies_of_keys_with_a_lease_are_deleted_after_a_compaction",
+        ("coord.copying.mirror.verification", "digest ^ self.leased.digest", "0"),
+    ),
+    _mutant(
         "let a page jump to its full size",
         "etcd",
         _MIRROR + "test_pages_stay_small_and_shrink_after_a_timeout",

@@ -13,7 +13,7 @@ import pytest
 from coord.copying.mirror.json_client import PAGE_KEYS_MAX, MirrorError, PageSize, _body
 from coord.errors import ResourceExhausted
 from coord.limits import MIB
-from simulators.fuzz.mirror import InMemory, try_compactions, try_other_writers, try_pages
+from simulators.fuzz.mirror import InMemory, try_compactions, try_damage, try_leases, try_other_writers, try_pages
 
 
 @pytest.mark.slow
@@ -26,6 +26,18 @@ def test_no_compaction_hides_a_delete() -> None:
 def test_no_value_of_another_writer_is_overwritten() -> None:
     for seed in range(60):
         try_other_writers(random.Random(seed))
+
+
+@pytest.mark.slow
+def test_only_copies_of_keys_with_a_lease_are_deleted_after_a_compaction() -> None:
+    for seed in range(40):
+        try_leases(random.Random(seed))
+
+
+@pytest.mark.slow
+def test_no_mirror_runs_on_with_a_damaged_target() -> None:
+    for seed in range(60):
+        try_damage(random.Random(seed))
 
 
 @pytest.mark.slow

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from contextlib import suppress
+from contextlib import nullcontext, suppress
+from types import SimpleNamespace
 
 import pytest
 from attrs import evolve
@@ -13,7 +14,8 @@ from coord.copying.mirror import engine, own_writes
 from coord.copying.mirror.changes import Change
 from coord.copying.mirror.checkpoint import CHECKPOINTS
 from coord.copying.mirror.json_client import Json, MirrorError
-from simulators.fuzz.mirror import InMemory, Stopped, begun
+from coord.copying.mirror.leased_copies import fingerprint
+from simulators.fuzz.mirror import InMemory, Leased, Stopped, begun
 
 KEYS = [b"%d" % number for number in range(8)]
 
@@ -22,6 +24,7 @@ class Running:
     """A new mirror, whose verifications are counted."""
 
     def __init__(self, patch: pytest.MonkeyPatch) -> None:
+        patch.setattr(engine, "RETRY_PAUSE_S", 0.0)
         self.source = InMemory.new("source")
         self.target = InMemory.new("target")
         self.source.history.append(dict.fromkeys(KEYS, b"first"))
@@ -34,7 +37,6 @@ class Running:
             return verification(*arguments)
 
         patch.setattr(engine, "Verification", counted)
-        patch.setattr(engine, "RETRY_PAUSE_S", 0.0)
 
     def run(self, each_call: Callable[[], object] = lambda: None) -> None:
         calls = iter(range(100))
@@ -86,6 +88,12 @@ class Running:
         self.mirror.resume()
 
 
+def slow_in_target(watch: Callable[..., object]) -> Callable[..., object]:
+    """Return a `watch` that delivers nothing in the target, so that only the guards of the writes protect its keys."""
+    silent = SimpleNamespace(endpoint=None, next=lambda _: None)
+    return lambda cluster, *more: nullcontext(silent) if cluster.role == "target" else watch(cluster, *more)
+
+
 @pytest.fixture
 def running(monkeypatch: pytest.MonkeyPatch) -> Running:
     return Running(monkeypatch)
@@ -94,8 +102,9 @@ def running(monkeypatch: pytest.MonkeyPatch) -> Running:
 @pytest.mark.parametrize("is_compacted", [False, True])
 @pytest.mark.parametrize(("key", "value"), [(b"5", b"ours"), (b"5", None), (b"new", b"ours")])
 def test_a_value_of_others_is_kept_also_after_later_writes_of_the_mirror(
-    running: Running, key: bytes, value: bytes | None, is_compacted: bool
+    running: Running, key: bytes, value: bytes | None, is_compacted: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    monkeypatch.setattr(InMemory, "watch", slow_in_target(InMemory.watch))
     running.run()
     running.target.history.append({key: b"theirs"})
     running.copy([b"0"], b"later")
@@ -238,3 +247,27 @@ def test_an_import_knows_the_keys_of_its_batches_and_checks_them_first(running: 
     running.target.history.append({b"7": b"theirs"})
     running.source.history.append(dict.fromkeys(KEYS))
     running.check_keeps_theirs(b"7")
+
+
+def test_an_import_notices_a_write_of_others_during_its_first_batch(running: Running) -> None:
+    def write(groups: Iterable[list[Change]], revision: int) -> None:
+        running.write_as_import([*groups, [Change(b"5", b"theirs")]], revision)
+
+    running.mirror.write_atomically = write
+    running.check_keeps_theirs(b"5")
+    assert not running.target.watched, "a watch would send the whole copy back"
+
+
+def test_an_import_copies_the_last_change_of_a_key_and_knows_the_leases_of_its_batches(running: Running) -> None:
+    def write(groups: Iterable[list[Change]], revision: int) -> None:
+        running.write_as_import(groups, revision)
+        digests.append(running.mirror.dated(running.mirror.checkpoint).leased)
+
+    digests: list[int] = []
+    running.mirror.write_atomically = write
+    running.source.history.append({b"a": Leased(b"v")})
+    running.run()
+    running.source.write([(b"new", b""), (b"new", None), (b"b", Leased(b"v")), *((key, None) for key in KEYS)])
+    running.run()
+    running.check_equal(verifications=0)
+    assert digests == [fingerprint(b"a", b"v"), fingerprint(b"a", b"v") ^ fingerprint(b"b", b"v")]

@@ -112,7 +112,7 @@ def test_a_silent_watch_is_no_failure() -> None:
 
 def test_the_events_of_a_watch_are_decoded() -> None:
     events = [
-        {"kv": {"key": "YQ==", "value": "Yg==", "mod_revision": "5"}},
+        {"kv": {"key": "YQ==", "value": "Yg==", "mod_revision": "5", "lease": "9"}},
         {"kv": {"key": "Yw==", "mod_revision": "6"}},
         {"kv": {"key": "YQ==", "mod_revision": "6"}, "type": "DELETE"},
     ]
@@ -122,7 +122,7 @@ def test_the_events_of_a_watch_are_decoded() -> None:
     answers = iter([{"result": one} for one in results])
     with closing(Stream("source", parse_endpoints("a")[0], socket.socket(), answers)) as stream:
         messages = [stream.next(60) for _ in results]
-    assert messages[0] == WatchMessage(7, [(5, b"a", b"b"), (6, b"c", b""), (6, b"a", None)], is_fragment=True)
+    assert messages[0] == WatchMessage(7, [(5, b"a", b"b", 9), (6, b"c", b"", 0), (6, b"a", None, 0)], is_fragment=True)
     assert [one.is_progress for one in messages] == [False, True, False]
 
 

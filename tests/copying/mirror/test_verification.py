@@ -479,3 +479,33 @@ def test_an_old_etcd_shows_a_client_with_a_certificate_whether_it_has_auth(refus
             raise MirrorError("refused") from (refusal if path == "auth/authenticate" else None)
 
     assert Old("source", parse_endpoints("a"), 1, 1, Tls(cert_file="c", key_file="k")).has_auth() is has_auth
+
+
+TWICE = [*((key, None) for key in KEYS), *((key, b"new") for key in list(KEYS)[5:]), (b"19", None), (b"18", b"last")]
+
+
+@pytest.mark.parametrize("part", [0, 3, 22, len(TWICE) - 1])
+def test_a_revision_that_changes_keys_twice_resumes_where_2_0_has_left_it(two: Two, part: int) -> None:
+    two.source.write(TWICE)
+    if part:
+        checkpoint = two.checkpoint.at(two.source.newest, part)
+        two.target.history.append({**dict(TWICE[:part]), CHECKPOINTS: checkpoint.to_value()})
+        two.target.history.append({b"01": b"theirs"})
+        two.check_refuses(b"01")
+        two.target.history.append({b"01": None})
+    two.check_goes_on()
+
+
+def test_2_0_can_resume_anywhere_in_a_revision_that_changes_keys_twice(two: Two) -> None:
+    """It skips `part` events, and wants each key to be as before or after the revision."""
+    two.source.write(TWICE)
+    first = two.target.newest
+    two.check_goes_on()
+    parts = []
+    for revision in range(first + 1, two.target.newest):
+        found = {key: value for key, (value, _) in two.target.at(revision).items()}
+        if part := Checkpoint.from_value(found.pop(CHECKPOINTS)).part:
+            parts.append(part)
+            assert all(found.get(key) in (b"first", dict(TWICE)[key]) for key in KEYS)
+            assert {key: value for key, value in (found | dict(TWICE[part:])).items() if value} == two.source.values()
+    assert parts == [3, 21, 24, 27, 30, 35]

@@ -95,6 +95,35 @@ def test_it_stops_rather_than_overwrite_what_another_writer_has_put(two: Two, tm
     assert target.values() == {"a/other": "x", "a/taken": "theirs"}
 
 
+def test_it_stops_when_somebody_deletes_a_copy(two: Two, tmp_path: Path) -> None:
+    source, target = two
+    source.txn("a/1", "a/2", "a/3")
+    flags = "--prefix=a/", "--dest-prefix=b/"
+    with (tmp_path / "log").open("w") as log, mirror(source, target, *flags, stderr=log) as running:
+        until(target.values, TIMEOUT_S, "the copy")
+        target.txn("outside", "b/1", "b/theirs")
+        target.delete("b/2")
+        assert running.wait(TIMEOUT_S) == 1
+    assert ": 'b/2'\n" in (tmp_path / "log").read_text()
+
+
+def test_it_copies_a_key_that_changes_twice_and_drops_an_expired_one_after_a_compaction(two: Two) -> None:
+    source, target = two
+    lease = source.call("lease/grant", TTL="600")["ID"]
+    source.txn("a", "b")
+    with mirror(source, target):
+        wait_equal(source, target)
+        clear = {"request_delete_range": {"key": text("a"), "range_end": text("\0")}}
+        put = {"request_put": {"key": text("b"), "value": text("new"), "lease": lease}}
+        source.call("kv/txn", success=[clear, put])
+        until(lambda: target.values() == {"b": "new"}, TIMEOUT_S, "the last change")
+    source.call("lease/revoke", ID=lease)
+    source.put("later")
+    source.compact()
+    assert run(source, target, "--finish").returncode == 0
+    assert list(target.values()) == ["later"]
+
+
 def test_a_delete_that_was_compacted_needs_replace(two: Two) -> None:
     source, target = two
     source.txn("gone", "stays")

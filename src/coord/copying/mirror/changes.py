@@ -9,6 +9,7 @@ from typing import Any, Final, NamedTuple
 
 from attrs import define, field, frozen
 
+from coord.copying.mirror.leased_copies import LeasedCopies
 from coord.protocol.locks import is_named_after, lease_in_name
 
 Pair = tuple[bytes, bytes, int]
@@ -33,6 +34,7 @@ class Event(NamedTuple):
     revision: int
     key: bytes
     value: bytes | None
+    lease: int = 0
 
 
 class WatchMessage(NamedTuple):
@@ -56,11 +58,13 @@ class Tally:
     keys: int = 0
     leased_prefix: bytes | None = None
     """The longest prefix that all keys with a lease share, or None if no key has a lease."""
+    leased: LeasedCopies = field(factory=LeasedCopies)
 
-    def add(self, key: bytes, lease: int) -> None:
-        """Count a key, under its name in the source."""
+    def add(self, key: bytes, copy: Pair) -> None:
+        """Count the source's `key`, whose name in the target is that of `copy`."""
         self.keys += 1
-        if lease:
+        if copy[2]:
+            self.leased.add(*copy)
             self.leased_prefix = common_prefix(key if self.leased_prefix is None else self.leased_prefix, key)
 
 
@@ -75,6 +79,8 @@ class Change:
 
     key: bytes
     value: bytes | None
+    lease: int = field(default=0, eq=False)
+    """The key's lease in the source. The copy does not get it."""
     spared_lease: int = field(init=False, repr=False)
     """The lease id in the key's name, as in a lock's key, or 0. If the key has this lease in the target, it holds or
     waits for a lock there, and the change is skipped (S56)."""
@@ -91,15 +97,32 @@ class Change:
 
 @frozen
 class RevisionChanges:
-    """The changes of one source revision, without the first `done` of them, which were already written."""
+    """The changes of one source revision, without those of its first `done` events, which need no writing any more."""
 
     revision: int
     changes: Sequence[Change]
     done: int = 0
+    places: Sequence[int] = ()
+    """If changes were left out, how many of the revision's events precede each that is left. A checkpoint counts
+    events, as every release does, so that any of them can resume in the middle of a revision."""
 
     def after(self, count: int) -> RevisionChanges:
         """Return a copy without the first `count` changes."""
-        return RevisionChanges(self.revision, self.changes[count:], self.done + count)
+        done = self.places[count] if self.places else self.done + count
+        return RevisionChanges(self.revision, self.changes[count:], done, self.places[count:])
+
+    def latest(self) -> RevisionChanges:
+        """Return a copy with only the last change of each key.
+
+        A revision can change a key twice, with nested transactions or a delete that has an open end. The target would
+        refuse both changes in one plain transaction, and an import's batch would reorder them.
+        """
+        last = {change.key: place for place, change in enumerate(self.changes)}
+        if len(last) == len(self.changes):
+            return self
+        kept = sorted(last.values())
+        places = [self.done + place for place in kept]
+        return RevisionChanges(self.revision, [self.changes[place] for place in kept], self.done, places)
 
 
 @define
@@ -171,7 +194,7 @@ class TxnLimits:
 class Batch:
     """The changes for one transaction on the target cluster, and how far the mirror has got after it.
 
-    The target then has all source changes up to `revision`. If `part` is not 0, it has only the first `part` changes of
+    The target then has all source changes up to `revision`. If `part` is not 0, it has only the first `part` events of
     that revision.
     """
 
@@ -239,7 +262,7 @@ def differences(
         elif one is not None and is_owners(one):
             left_alone.append(one[0])
         elif one is not None:
-            yield Change(*one[:2])
+            yield Change(*one)
 
 
 def by_key[Row: tuple[Any, ...]](
@@ -273,4 +296,4 @@ def _changes_of(found: Pair, wanted: Pair | None) -> Iterator[Change]:
     # Put the key even if the value is equal when it still has a lease, because the copy would be deleted when that
     # lease ends.
     if wanted is not None and (lease or value != wanted[1]):
-        yield Change(key, wanted[1])
+        yield Change(*wanted)

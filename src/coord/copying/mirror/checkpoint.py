@@ -15,8 +15,9 @@ CHECKPOINTS: Final = b"coord/mirror/"
 class Checkpoint:
     """A mirror's position, which is written to the target in the same transaction as the copied changes.
 
-    The target has all changes up to the source's `revision`. If `part` is not 0, it has only the first `part` changes
-    of that revision. Revision 0 means that a full copy is under way, so that the target equals no revision.
+    The target has all changes up to the source's `revision`. If `part` is not 0, it has only the first `part` events
+    of that revision, and may lack those of them whose key the revision changes again. Revision 0 means that a full copy
+    is under way, so that the target equals no revision.
     """
 
     cluster: int
@@ -35,6 +36,9 @@ class Checkpoint:
     began_at: int = 0
     """The target's revision when `coord import` began, or 0 if the target had no work queues or scheduled jobs then.
     The import must not change the ones that existed at this revision. Those created later are its own copies."""
+    leased: int = 0
+    """The digest of the copies whose keys have a lease in the source: see `leased_copies.py`. A release that does not
+    know this field drops it, so it is never out of date."""
 
     @property
     def since(self) -> int:
@@ -56,6 +60,7 @@ class Checkpoint:
             "owner": self.owner,
             "batch": self.batch,
             "began_at": self.began_at,
+            "leased": f"{self.leased:x}",
         }
         return json.dumps(fields).encode()
 
@@ -67,7 +72,8 @@ class Checkpoint:
             prefix = str(fields["prefix"]).encode("utf-8", "surrogateescape")
             revision, part, at_s = (int(fields[name]) for name in ("revision", "part", "time"))
             batch, began_at = (int(fields.get(name, 0)) for name in ("batch", "began_at"))
-            return cls(int(fields["source"], 16), prefix, fields["owner"], revision, part, at_s, batch, began_at)
+            cluster, leased = int(fields["source"], 16), int(fields.get("leased", "0"), 16)
+            return cls(cluster, prefix, fields["owner"], revision, part, at_s, batch, began_at, leased)
         except ValueError, KeyError, TypeError:
             raise ValueError(
                 f"a key below '{CHECKPOINTS.decode()}', where mirrors record their progress, has a value that is not "

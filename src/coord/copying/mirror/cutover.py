@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 
 from attrs import frozen
 
 from coord.command_base.errors import CommandError
 from coord.copying.mirror.changes import Change, Pair
 from coord.copying.mirror.engine import Mirror
-from coord.copying.mirror.json_client import Cluster, MirrorError, text
+from coord.copying.mirror.json_client import Cluster, MirrorError, operation_of, text
+from coord.copying.mirror.key_filter import shown
 from coord.errors import Kind
 from coord.protocol.locks import is_named_after
 from coord.text.quoting import quote
@@ -56,11 +57,26 @@ def locks_left_alone(mirror: Mirror) -> list[str]:
 
 
 def _make_equal(mirror: Mirror) -> None:
-    if all(mirror.compare() for _ in range(_ROUNDS)):
-        raise CommandError(
-            "the source is still being written to: the last comparison found new changes again",
-            hint="stop the programs that write to the source, then run this command again",
-        )
+    for _ in range(_ROUNDS):
+        mirror.compare()
+        if not (key := _written_key(mirror)):
+            return
+    raise CommandError(
+        "the source is still being written to: the last comparison found new changes again, such as of the key "
+        + shown(mirror.mapping.source_key(key)),
+        hint="stop the programs that write to the source, then run this command again",
+    )
+
+
+def _written_key(mirror: Mirror) -> bytes:
+    """Return a key that the last comparison has changed, or b"" if all of them have ended with their leases.
+
+    Leases go on expiring after all writers have stopped. But a key that is gone while its lease lives was deleted by a
+    client.
+    """
+    if None in mirror.changed:
+        return mirror.changed[None]
+    return next((key for lease, key in mirror.changed.items() if lease and mirror.source.granted_ttl_s(lease)), b"")
 
 
 def leased(mirror: Mirror) -> Iterator[Pair]:
@@ -117,7 +133,17 @@ def end_mirror(mirror: Mirror) -> int:
             if error.kind is not Kind.LEASE_EXISTS:
                 raise
         for group in mirror.txn_limits.fill(changes):
-            puts = [{"key": text(change.key), "lease": str(lease), "ignore_value": True} for change in group]
-            mirror.write([{"request_put": put} for put in puts], mirror.checkpoint)
+            _attach(mirror, lease, group)
     mirror.forget()
     return len(leases | dict(contenders))
+
+
+def _attach(mirror: Mirror, lease: int, deletes: Sequence[Change]) -> None:
+    """Attach the keys of `deletes` to a lease of the target. Delete them if it has expired since it was granted."""
+    puts = [{"key": text(change.key), "lease": str(lease), "ignore_value": True} for change in deletes]
+    try:
+        mirror.write([{"request_put": put} for put in puts], mirror.checkpoint)
+    except MirrorError as error:
+        if error.kind is not Kind.LEASE_NOT_FOUND:
+            raise
+        mirror.write([operation_of(change) for change in deletes], mirror.checkpoint)

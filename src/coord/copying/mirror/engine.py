@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import suppress
+from contextlib import closing, suppress
 from itertools import chain, islice
 from typing import Final, NoReturn
 
@@ -37,15 +37,24 @@ from coord.copying.mirror.json_client import (
     write_of,
 )
 from coord.copying.mirror.key_filter import KeyMapping, is_skipped
+from coord.copying.mirror.leased_copies import LeasedCopies
 from coord.copying.mirror.own_writes import OwnWrites
 from coord.copying.mirror.retries import FAILURES_MAX, Retries
-from coord.copying.mirror.verification import TargetCompacted, Verification, refusal, replace_advice
+from coord.copying.mirror.target_watch import TargetWatch
+from coord.copying.mirror.verification import (
+    NAMED_MAX,
+    TargetCompacted,
+    Verification,
+    damaged_copies,
+    refusal,
+    replace_advice,
+)
 from coord.errors import Compacted, ResourceExhausted
 from coord.protocol.locks import is_named_after
 
 TICK_S: Final = 1.0
-"""How often the source's revision is polled. If the watch delivers nothing for this long, the target is taken to be up
-to date."""
+"""How often the source's revision is polled, and the target is checked for other writers. If the source's watch
+delivers nothing for this long, the target is taken to be up to date."""
 RETRY_PAUSE_S: Final = 1.0
 """The pause before the mirror retries after a failure."""
 
@@ -102,6 +111,9 @@ class Mirror:
     """The keys that the source had at the last full comparison of both clusters."""
     left_alone: list[bytes] = field(factory=list)
     """The lock keys that differed between source and target at the last full comparison, and were left unchanged."""
+    changed: dict[int | None, bytes] = field(init=False, factory=dict)
+    """Examples of the keys that the last full comparison has changed: one for each lease whose keys it has deleted (0
+    if the id is not known), and under None one for all other changes."""
     checkpoint: Checkpoint = field(init=False)
     _checkpoint_revision: int = 0
     """The mod revision of the checkpoint key in the target. Each write checks that it has not changed."""
@@ -110,9 +122,13 @@ class Mirror:
     """The result of the verification at the start. It holds only until the first attempt to copy or to follow."""
     _is_copy_due: bool = field(init=False, default=False)
     _own: OwnWrites = field(init=False, factory=OwnWrites)
+    _watch: TargetWatch = field(init=False)
+    _leased: LeasedCopies = field(init=False, factory=LeasedCopies)
+    """It is ahead of the target after a write that has failed, until the same changes are written again."""
 
     def __attrs_post_init__(self) -> None:
         self.retries = Retries(self.on_progress, RETRY_PAUSE_S)
+        self._watch = TargetWatch(self.target, self.mapping, self.skips)
 
     def begin(self, checkpoint: Checkpoint, revision: int) -> None:
         """Verify the target, and then take the checkpoint over for this process, from any earlier mirror.
@@ -127,6 +143,7 @@ class Mirror:
         # A new mirror has found the target empty, so it may change no key that appears there.
         is_resumed = revision and not self.is_replacing
         self._set_clearance(self._verify(self._catch_up) if is_resumed else _Clearance(0))
+        knows_leases = True
         while True:
             try:
                 self.write((), evolve(self.checkpoint, owner=self.owner, batch=0))
@@ -135,8 +152,14 @@ class Mirror:
                 self._clearance = None
                 self._own.is_complete = False  # the earlier mirror has written keys since the verification
                 self._catch_up()
+                if is_resumed and self.checkpoint.leased != self._leased.digest:
+                    knows_leases = False
+                    self._leased = LeasedCopies(self.checkpoint.leased)  # the takeover must keep that digest
         if not is_resumed:
             self._own.start_at(self._checkpoint_revision)
+            self._watch.start_at(self._checkpoint_revision)
+        elif not knows_leases:
+            self._set_clearance(self._verify(self.resume))
 
     def _set_clearance(self, clearance: _Clearance) -> None:
         self._clearance = clearance
@@ -179,8 +202,15 @@ class Mirror:
         return is_named_after(key, lease) and self.target.granted_ttl_s(lease) > 0
 
     def run(self) -> None:
-        """Mirror forever. Raises `CommandError` if another mirror takes over, or a cluster refuses a request."""
-        self.persist(self._sync, math.inf)
+        """Mirror forever.
+
+        Raises `CommandError` if another mirror takes over, somebody changes a copy, or a cluster refuses a request.
+        """
+        try:
+            with closing(self._watch):
+                self.persist(self._sync, math.inf)
+        finally:
+            self.lag.reached(0)  # the metrics are served for a moment longer
 
     def persist[Result](self, work: Callable[[], Result], failures_max: float = FAILURES_MAX) -> Result:
         """Call `work` and return its result. After a temporary failure, reload the target's checkpoint and retry."""
@@ -211,8 +241,10 @@ class Mirror:
     def _note_written(self, checkpoint: Checkpoint, revision: int) -> None:
         if revision > self._checkpoint_revision:
             self._own.confirm(revision)
+            self._watch.note_own(revision)
         elif revision < self._checkpoint_revision:
             self._own.forget_all()  # the target was restored from a backup, and may use its revisions again
+            self._watch.lose_track()
         self.checkpoint = checkpoint
         self._checkpoint_revision = revision
 
@@ -275,17 +307,20 @@ class Mirror:
             at = max(at, self._checkpoint_revision)
             revision = self._source_revision()
             self.lag.observe(revision, time.monotonic())
+            own = self._own.revision_of if self._own.is_complete else None
+            verification = Verification(
+                self.source, self.target, self.mapping, self.skips, self.checkpoint, self._checkpoint_revision, at, own
+            )
             with suppress(Compacted, TargetCompacted):
-                clearance = self._clearance_at(at, revision)
+                clearance = self._clearance_from(verification, revision)
                 self._own.start_at(at)
+                self._watch.start_at(at)
+                self._leased = verification.tally.leased
                 return clearance
 
-    def _clearance_at(self, at: int, revision: int) -> _Clearance:
-        """Verify the target's revision `at`, when the source is at `revision`."""
-        own = self._own.revision_of if self._own.is_complete else None
-        verification = Verification(
-            self.source, self.target, self.mapping, self.skips, self.checkpoint, self._checkpoint_revision, at, own
-        )
+    def _clearance_from(self, verification: Verification, revision: int) -> _Clearance:
+        """Run a verification, when the source is at `revision`."""
+        at = verification.target_revision
         if self.checkpoint.revision:
             with suppress(Compacted):
                 verification.check_equal()
@@ -316,6 +351,7 @@ class Mirror:
                 self.lag.observe(revision, time.monotonic())
             before = self.written
             self.left_alone.clear()
+            self.changed.clear()
             try:
                 self._write_all(self._differences(clearance, revision), revision)
             except Compacted, _KeyConflict:
@@ -324,13 +360,16 @@ class Mirror:
             self.lag.reached(revision)
             return self.written - before
 
-    def _differences(self, clearance: _Clearance, revision: int) -> Iterable[Change]:
+    def _differences(self, clearance: _Clearance, revision: int) -> Iterator[Change]:
         """Return the changes that make the target equal to the source's `revision`, and take the tally of its keys."""
         if clearance.equal and revision == self.checkpoint.revision and self._is_untouched(clearance.target_revision):
             self.tally = clearance.equal
-            return ()
+            return
         self.tally = Tally()
-        return differences(self._source_pairs(revision), self._target_pairs(clearance), self.is_owners, self.left_alone)
+        sides = self._source_pairs(revision), self._target_pairs(clearance)
+        for change in differences(*sides, self.is_owners, self.left_alone):
+            self.changed.setdefault(self._leased.lease_of(change.key) if change.value is None else None, change.key)
+            yield change
 
     def _is_untouched(self, verified_at: float) -> bool:
         """Return True if the target has had no write after `verified_at`, except for the takeover of the checkpoint."""
@@ -345,7 +384,9 @@ class Mirror:
             groups = chain(first, groups)
             if len(first) == 2:
                 self._own.is_complete = False  # until the batch is confirmed
-                self.write_atomically(groups, revision)
+                # A batch takes many revisions, which cannot be told from those of other writers.
+                self._watch.lose_track()
+                self.write_atomically(self._with_leases_noted(groups), revision)
                 self._own.start_at(self._checkpoint_revision)
                 return
         last: Sequence[Change] = ()
@@ -355,13 +396,19 @@ class Mirror:
                 self.retries.served()
                 self.on_progress("")
             last = group
+        self._leased = self.tally.leased  # a key can gain or lose a lease without any change to its copy
         self._write(last, self.checkpoint.at(revision))
+
+    def _with_leases_noted(self, groups: Iterable[list[Change]]) -> Iterator[list[Change]]:
+        yield from groups
+        self._leased = self.tally.leased
 
     def _source_pairs(self, revision: int) -> Iterator[Pair]:
         for key, value, lease in self.source.pairs(self.mapping.source, revision):
             if not self.skips(key):
-                self.tally.add(key, lease)
-                yield self.mapping.target_key(key), value, lease
+                copy = self.mapping.target_key(key), value, lease
+                self.tally.add(key, copy)
+                yield copy
 
     def _target_pairs(self, clearance: _Clearance) -> Iterator[Pair]:
         # Read the newest keys, to notice what others have written since the verification. The copy's own writes never
@@ -394,6 +441,7 @@ class Mirror:
                 self.lag.reached(max(self.lag.newest, self.checkpoint.revision))
             else:
                 self._handle_message(message, reassembler, backlog)
+                self._watch.read()
             if message is None or message.events:
                 self.retries.served()
             whole = max(whole, self.lag.newest if message is None else 0, self.checkpoint.since - 1)
@@ -401,12 +449,13 @@ class Mirror:
                 polled_at_s = now_s
                 self.lag.observe(self._source_revision(), now_s)
                 self._check_checkpoint()
+                self._watch.check(self._verify_keys)
                 self.on_progress("")
 
     def _handle_message(self, message: WatchMessage, reassembler: Reassembler, backlog: Backlog) -> None:
         for step in reassembler.feed(self._changes(message.events), is_fragment=message.is_fragment):
             is_begun = step.revision == self.checkpoint.revision
-            self._add(step.after(self.checkpoint.part) if is_begun else step, backlog)
+            self._add((step.after(self.checkpoint.part) if is_begun else step).latest(), backlog)
         self._drain(backlog)
         if message.is_progress and message.revision > self.checkpoint.revision:
             # Advance the checkpoint on a progress notification too. Otherwise, if the mirrored keys rarely change, a
@@ -427,6 +476,7 @@ class Mirror:
             self._guarded((), group)
             yield group
         self._own.sent = changes
+        self._note_leases(changes)
 
     def _drain(self, backlog: Backlog) -> None:
         for batch in backlog.batches():
@@ -434,13 +484,46 @@ class Mirror:
             self.lag.reached(batch.revision - bool(batch.part))
 
     def _changes(self, events: Iterable[Event]) -> Iterator[tuple[int, Change]]:
-        for revision, key, value in events:
+        for revision, key, value, lease in events:
             if not self.skips(key):
-                yield revision, Change(self.mapping.target_key(key), value)
+                yield revision, Change(self.mapping.target_key(key), value, lease)
+
+    # ---- other writers in the target
+
+    def _verify_keys(self, keys: Sequence[bytes] | None) -> None:
+        """Verify these keys of the target, or all. As a start does, restore the missing copies of keys with a lease."""
+        reached = self.lag.revision
+        for group in self.txn_limits.fill(self._lost_copies(keys)):
+            self._write(group, self.checkpoint)
+        self.lag.reached(reached)
+
+    def _lost_copies(self, keys: Sequence[bytes] | None) -> Iterator[Change]:
+        unequal: list[bytes] = []
+        sides = self.source, self.target, self.mapping
+        for wanted, stops in damaged_copies(*sides, self.skips, self.checkpoint.since, keys):
+            if not stops and self.is_owners(wanted[:3]):
+                self._leased.note(wanted.key, None, 0)
+                continue
+            self.lag.reached(0)  # the target equals no revision, and the rest of the search may take long
+            if stops:
+                unequal.append(wanted.key)
+            elif not unequal:
+                yield Change(*wanted[:3])
+            if len(unequal) > NAMED_MAX:
+                break
+        if unequal:
+            self._check_checkpoint()  # the writer may be a mirror that has taken over
+            why = "somebody else has changed or deleted these keys of the target, so that they differ from the source"
+            raise refusal(why, unequal, self.target, self.mapping)
 
     # ---- writes
 
+    def _note_leases(self, changes: Iterable[Change]) -> None:
+        for change in changes:
+            self._leased.note(change.key, change.value, change.lease)
+
     def _write(self, changes: Sequence[Change], checkpoint: Checkpoint) -> None:
+        self._note_leases(changes)
         self.write([operation_of(change) for change in changes], checkpoint, changes)
         self.written += len(changes)
 
@@ -453,8 +536,9 @@ class Mirror:
         self._note_written(checkpoint, self._guarded([*operations, put], () if may_overwrite else changes))
 
     def dated(self, checkpoint: Checkpoint) -> Checkpoint:
-        """Return the checkpoint with the time at which the target was last up to date."""
-        return evolve(checkpoint, synced_at_s=int(time.time() - self.lag.seconds(time.monotonic())))
+        """Return the checkpoint with the time at which the target was last up to date, and with the leased copies."""
+        synced_at_s = int(time.time() - self.lag.seconds(time.monotonic()))
+        return evolve(checkpoint, synced_at_s=synced_at_s, leased=self._leased.digest)
 
     def forget(self) -> None:
         """Delete the checkpoint from the target, which ends the mirror."""

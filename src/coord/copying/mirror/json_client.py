@@ -13,6 +13,7 @@ import socket
 import ssl
 import threading
 from binascii import a2b_base64, b2a_base64
+from bisect import bisect_right
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager, suppress
 from http.client import HTTPConnection, HTTPException, HTTPResponse, IncompleteRead, RemoteDisconnected
@@ -61,6 +62,8 @@ _MESSAGES_WAITING: Final = 4
 
 PAGE_BYTES: Final = MIB
 PAGE_KEYS_MAX: Final = 500
+_NEIGHBOURS_MAX: Final = 8
+"""A search for single keys takes smaller pages if it has read more than this many keys for each of them."""
 
 
 @define
@@ -79,7 +82,7 @@ class PageSize:
         self.keys = max(min(fitting, self.keys + max(self.keys // 8, 1), PAGE_KEYS_MAX), 1)
 
     def shrink(self) -> None:
-        """Request fewer keys per page, after a page has failed."""
+        """Request fewer keys per page, after a page has failed or was mostly useless."""
         self.keys = max(self.keys // 8, 1)
 
 
@@ -257,6 +260,23 @@ class Cluster:
                 return
             asked["key"] = text(records[-1].key + b"\0")
             size.adapt(sum(len(one.key) + len(one.value) for one in records))
+
+    def records_of(self, keys: Sequence[bytes]) -> Iterator[Record]:
+        """Yield the newest records of those of the sorted `keys` that exist. Neighbours are read in one page."""
+        size = PageSize()
+        done = 0
+        while done < len(keys):
+            some = keys[done : done + size.keys]
+            answer = self._page(some[0], {"key": text(some[0]), "range_end": text(some[-1] + b"\0")}, size)
+            records = [_record(one) for one in answer.get("kvs", ())]
+            asked = set(some)
+            yield from (one for one in records if one.key in asked)
+            covered = bisect_right(some, records[-1].key) if answer.get("more") else len(some)
+            done += covered
+            if covered * _NEIGHBOURS_MAX < len(records):
+                size.shrink()
+            else:
+                size.adapt(sum(len(one.key) + len(one.value) for one in records))
 
     def _page(self, prefix: bytes, asked: Json, size: PageSize) -> Json:
         """Read one page of a range, retrying with fewer keys if it is too large or fails."""
@@ -574,7 +594,7 @@ def operation_of(change: Change) -> Json:
 def _event(wire: Json) -> Event:
     pair = wire["kv"]
     value = None if wire.get("type") == "DELETE" else a2b_base64(pair.get("value", ""))
-    return Event(int(pair["mod_revision"]), a2b_base64(pair["key"]), value)
+    return Event(int(pair["mod_revision"]), a2b_base64(pair["key"]), value, int(pair.get("lease", 0)))
 
 
 def _body(response: HTTPResponse, bytes_max: int) -> bytes:

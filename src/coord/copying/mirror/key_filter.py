@@ -30,6 +30,10 @@ class KeyMapping:
             raise ValueError(f"{shown(key)} would get the invalid name {shown(found)}: choose another --dest-prefix")
         return found
 
+    def source_key(self, key: bytes) -> bytes:
+        """Return the name in the source of a key of the target."""
+        return self.source + key[len(self.target) :]
+
     @property
     def checkpoint_key(self) -> bytes:
         """The key of the mirror's checkpoint in the target."""

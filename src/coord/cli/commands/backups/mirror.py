@@ -224,9 +224,9 @@ mirror = Command(
     in a key below 'coord/mirror/'. Leases are not copied while it runs: the copy of a leased key is deleted when the
     source deletes that key. Global flags such as --user and --cacert apply to the source.
 
-    At each start, the mirror verifies that the target is as it left it. Otherwise it stops, and names the keys. If the
-    source has compacted the changes that the mirror needs, it stops rather than delete a key, or undo a change that was
-    made in the target after the mirror's last write.
+    The mirror verifies the target at each start, and then watches it. If somebody else has changed or deleted a copy,
+    it stops, and names the keys. If the source has compacted the changes that the mirror needs, it deletes only its own
+    copies of keys that had a lease, and stops rather than delete another key.
 
     To switch to the target, stop the programs that write to the source, and run this with --finish. That compares both
     clusters, copies the leases, and exits.
