@@ -288,7 +288,7 @@ def try_damage(randomness: random.Random) -> None:
     source.history.append({key: randomness.choice((b"first", Leased(b"first"))) for key in keys})
     mirror = begun(source, target)
     damaged: set[bytes] = set()
-    calls = iter(range(300))
+    calls = iter(range(500))
     gaps = randomness.choice((0, 0.3))
 
     def before_call() -> None:
@@ -296,11 +296,11 @@ def try_damage(randomness: random.Random) -> None:
             raise Stopped
         if call > 100 or not mirror.checkpoint.revision:
             return
-        if randomness.random() < 0.05:
+        if randomness.random() < 0.15:
             source.history.append({randomness.choice(keys): randomness.choice((None, b"%d" % source.newest))})
         if randomness.random() < gaps:
             target.history.append({})
-        if randomness.random() < 0.02 and (key := randomness.choice(keys)) in target.values():
+        if randomness.random() < 0.04 and (key := randomness.choice(keys)) in target.values():
             damaged.add(key)
             target.history.append({key: randomness.choice((None, b"theirs"))})
         if randomness.random() < 0.1:

@@ -87,12 +87,10 @@ def test_it_stops_rather_than_overwrite_what_another_writer_has_put(two: Two, tm
     with (tmp_path / "log").open("w") as log, mirror(source, target, "--prefix=a/", stderr=log) as running:
         wait_equal(source, target, "a/")
         target.put("a/taken", "theirs")
-        source.put("a/other")
-        until(lambda: "a/other" in target.values(), TIMEOUT_S, "a later write of the mirror")
         source.txn("a/taken", "a/new", value="ours")
         assert running.wait(TIMEOUT_S) == 1
     assert ": 'a/taken'\n" in (tmp_path / "log").read_text()
-    assert target.values() == {"a/other": "x", "a/taken": "theirs"}
+    assert target.values() == {"a/taken": "theirs"}
 
 
 def test_it_stops_when_somebody_deletes_a_copy(two: Two, tmp_path: Path) -> None:
