@@ -124,7 +124,7 @@ def test_the_last_writes_of_the_mirror_before_count(pair: Pair, monkeypatch: pyt
         return call(cluster, path, *more)
 
     monkeypatch.setattr(InMemory, "call", write_first)
-    pair.check_goes_on(lambda: pair.source.history.append({b"setting": b"new"}))
+    pair.check_goes_on(lambda: pair.source.history.append({SESSIONS[1]: None}))
     pair.compact({SESSIONS[0]: None, b"new": None})
     pair.check_refuses("'session/0'")
 
@@ -173,3 +173,24 @@ def test_keys_end_with_a_lease_that_expires_while_they_are_attached(
     monkeypatch.setattr(InMemory, "call", expire)
     finish(pair.mirror, lambda: end_mirror(pair.mirror))
     assert list(pair.target.at()) == [b"orders/1f", b"setting"]
+
+
+def test_a_copy_that_is_missing_at_a_start_is_not_in_the_digest(pair: Pair) -> None:
+    pair.target.history.append({SESSIONS[0]: None})
+    pair.start()
+    pair.compact(dict.fromkeys(SESSIONS))
+    pair.check_goes_on()
+
+
+def test_keys_that_cannot_be_attached_for_another_reason_stay(pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
+    call = InMemory.call
+
+    def refuse(cluster: InMemory, path: str, body: Json, *more: int) -> Json:
+        if path == "kv/txn" and body["success"][0].get("request_put", {}).get("ignore_value"):
+            raise MirrorError("refused")
+        return call(cluster, path, body, *more)
+
+    monkeypatch.setattr(InMemory, "call", refuse)
+    with pytest.raises(MirrorError, match="refused"):
+        finish(pair.mirror, lambda: end_mirror(pair.mirror))
+    assert pair.target.values() == pair.source.values()

@@ -234,3 +234,39 @@ def test_few_keys_wait_for_their_verification(monkeypatch: pytest.MonkeyPatch) -
     watched.subject.read()
     watched.newest = 11
     assert watched.check() == [[b"0", b"1"]]
+
+
+def test_the_revisions_between_the_mirrors_own_are_verified() -> None:
+    watched = Watched(*(changed(revision, b"%d" % revision) for revision in range(5, 11)))
+    watched.newest = 10
+    for revision in (6, 8, 10):
+        watched.subject.note_own(revision)
+    assert watched.check() == [6, [b"7", b"9"]]
+
+
+def test_a_delete_that_an_old_etcd_leaves_out_of_a_running_watch_is_noticed(pair: Pair) -> None:
+    pair.check_refuses("'a'", write(pair.target, {}), write(pair.target, {b"a": None}, is_compacted=True))
+
+
+def test_a_lock_whose_copy_was_changed_stops_the_mirror_although_its_lease_is_alive(pair: Pair) -> None:
+    def change() -> None:
+        pair.target.is_lease_alive = True
+        pair.target.history.append({b"lock/7": b"theirs"})
+
+    pair.check_refuses("'lock/7'", change)
+
+
+def test_a_refusal_at_a_write_leaves_no_lag_of_0_either(pair: Pair) -> None:
+    def collide() -> None:
+        pair.target.history.append({b"a": b"theirs"})
+        pair.source.history.append({b"a": b"ours"})
+
+    pair.check_refuses("'a'", collide)
+    assert not pair.mirror.lag.revision
+
+
+def test_a_restored_target_that_has_used_its_revisions_again_is_verified(pair: Pair) -> None:
+    def restore() -> None:
+        pair.target.history[-1:] = [{b"b": None}, {}]
+
+    pair.check_refuses("'b'", write(pair.source, {b"a": b"new"}), restore)
