@@ -346,3 +346,14 @@ def test_a_typo_in_a_nested_key_gets_a_warning(caplog):
     [warning] = caplog.messages
     assert warning.startswith("the key app/db/hots is ignored")
     assert warning.endswith("did you mean app/db/host?")
+
+
+def test_an_attribute_hides_no_built_in_type():
+    @attrs.frozen
+    class Options:
+        labels: "dict[str, list[int]]"  # noqa: UP037
+        list: bool = False
+
+        def dict(self): ...
+
+    assert read(Options, labels='{"a": [1]}').labels == {"a": [1]}

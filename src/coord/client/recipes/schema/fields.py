@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import builtins
 import dataclasses
 import sys
 from annotationlib import Format, get_annotations
@@ -154,6 +155,7 @@ def _resolved(kind: type, attribute: str, annotation: object) -> Any:
     """Evaluate one annotation, so that a name which another one lacks does no harm.
 
     The names are those of the class that declares the field. The `__init__` that attrs generates does not have them.
+    The class's own attributes come last, because a method `dict` or a field `list` must not hide the type.
     """
     owner = kind
     with suppress(Exception):
@@ -161,6 +163,6 @@ def _resolved(kind: type, attribute: str, annotation: object) -> Any:
     module = getattr(sys.modules.get(owner.__module__), "__dict__", {})
     try:
         holder = type("Holder", (), {"__annotations__": {"field": annotation}})
-        return get_type_hints(holder, module, ChainMap({}, module, dict(vars(owner))))["field"]
+        return get_type_hints(holder, module, ChainMap({}, module, vars(builtins), dict(vars(owner))))["field"]
     except Exception as error:
         return Unresolved(str(error))
