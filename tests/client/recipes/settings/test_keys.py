@@ -48,6 +48,25 @@ class Count(int):
     pass
 
 
+class Minutes(timedelta):
+    def __new__(cls, minutes):
+        return super().__new__(cls, minutes=minutes)
+
+
+class Cents(Decimal):
+    def __new__(cls, cents):
+        return super().__new__(cls, f"{cents / 100:.2f}")
+
+
+class Pause(timedelta):
+    pass
+
+
+class ParsedAddress(Address):
+    def __new__(cls, text):
+        return super().__new__(cls, *text.split(":"))
+
+
 def read(kind, **keys):
     return Schema(kind).build({name.replace("__", "/"): text.encode() for name, text in keys.items()})
 
@@ -94,6 +113,10 @@ def value_of(hint, text):
         (Address, '["db", 5]', Address("db", 5)),
         (Address, '{"host": "db"}', Address("db")),
         (Address, "db", Address("db")),
+        (ParsedAddress, "db:5", ParsedAddress("db:5")),
+        (Minutes, "5", Minutes(5)),
+        (Cents, "5", Cents(5)),
+        (Pause, "5s", Pause(seconds=5)),
         (timedelta, "30", timedelta(seconds=30)),
         (timedelta, "0.25", timedelta(milliseconds=250)),
         (timedelta, "1h30m", timedelta(minutes=90)),

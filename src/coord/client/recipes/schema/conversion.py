@@ -241,7 +241,8 @@ def _as_class(found: Any, kind: Any, inner: tuple[Any, ...]) -> Any:
         if (named := by_name(found, kind)) is None:
             raise TypeError
         return build(kind, named)
-    if issubclass(kind, Decimal | Fraction | timedelta) and not issubclass(kind, Enum):
+    # A subclass with a constructor of its own, such as an enum or `Minutes`, knows best what a number means.
+    if any(kind.__new__ is one.__new__ for one in (Decimal, Fraction, timedelta)):
         return _as_number(found, kind)
     # These would keep a number in place of text, or cut off its fraction.
     if not issubclass(kind, Enum) and (

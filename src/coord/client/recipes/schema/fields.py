@@ -49,8 +49,10 @@ def validates_itself(kind: object) -> bool:
 
 
 def is_named_tuple(kind: object) -> bool:
-    """Return whether `kind` is a class of tuples with named fields."""
-    return isinstance(kind, type) and issubclass(kind, tuple) and hasattr(kind, "_fields")
+    """Return whether `kind` is a class of tuples that is made from its named fields, and not from a text to parse."""
+    if not (isinstance(kind, type) and issubclass(kind, tuple) and hasattr(kind, "_fields")):
+        return False
+    return [one.name for one in _parameters(kind)] == list(kind._fields)
 
 
 def has_fields(kind: object) -> bool:
