@@ -380,3 +380,11 @@ def test_an_attribute_hides_no_built_in_type():
         def dict(self): ...
 
     assert read(Options, labels='{"a": [1]}').labels == {"a": [1]}
+
+
+def test_a_validator_of_a_decimal_gets_a_number():
+    rounded = Annotated[Decimal, pydantic.BeforeValidator(lambda price: round(price, 2))]
+    kind = pydantic.create_model("Model", it=(rounded, ...))
+    assert str(read(kind, it="12345678901234567890.123").it) == "12345678901234567890.12"
+    with pytest.raises(ValueError, match=r"^it: "):
+        value_of(Decimal, "1e" + "9" * 30)

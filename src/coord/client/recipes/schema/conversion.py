@@ -72,8 +72,11 @@ class Written:
             return cls(text)
         is_null = found is None and NoneType in alternatives(hint)
         kind = without_none(hint)
-        if not (isinstance(found, str) or is_null) and (kind is str or (kind is Decimal and type(found) is _Digits)):
+        if kind is str and not (isinstance(found, str) or is_null):
             return cls(text)
+        if kind is Decimal and type(found) is _Digits:
+            with suppress(ArithmeticError):  # the exponent is too large
+                return cls(Decimal(found.text))  # pydantic would get a `float`
         return cls(found, text.strip() if isinstance(found, int | _Digits) else None)
 
 
