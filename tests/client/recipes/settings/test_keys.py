@@ -388,3 +388,15 @@ def test_a_validator_of_a_decimal_gets_a_number():
     assert str(read(kind, it="12345678901234567890.123").it) == "12345678901234567890.12"
     with pytest.raises(ValueError, match=r"^it: "):
         value_of(Decimal, "1e" + "9" * 30)
+
+
+def test_a_nested_class_derives_its_other_fields_from_a_deeper_key():
+    @attrs.frozen
+    class Server:
+        host: str
+        port: int = 1
+        wait_s: float = attrs.field(default=5000, converter=lambda ms: ms / 1000)
+        url: str = attrs.Factory(lambda self: f"{self.host}:{self.port}", takes_self=True)
+
+    kind = make_dataclass("App", [("db", Server, Server("a", 2)), ("fixed", Server, Server("a", url="given"))])
+    assert read(kind, db__host="b", fixed__host="b") == kind(Server("b", 2), Server("b", url="given"))

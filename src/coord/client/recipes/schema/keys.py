@@ -100,13 +100,29 @@ def _with_deeper_keys(kind: type, field: Field, name: str, own: Any, values: Map
 
 
 def _parts_of(default: Any, kind: type) -> dict[str, Any]:
-    """Return the arguments that would make `default` again. The fields that no key sets keep these."""
-    parts: dict[str, Any] = {}
-    for field in fields_of(kind) if isinstance(default, kind) else ():
-        is_given = not validates_itself(kind) or field.attribute in getattr(default, "model_fields_set", vars(default))
-        if is_given and hasattr(default, field.attribute):
-            _put(parts, field.paths[0], Kept(getattr(default, field.attribute)))
-    return parts
+    """Return the fewest arguments that would make `default` again. The fields that no key sets keep these.
+
+    A value that the class makes by itself is left out. Otherwise a URL that it derives from a host would keep the old
+    host, and a converter would get its own result.
+    """
+    if not isinstance(default, kind):
+        return {}
+    given = [field for field in fields_of(kind) if hasattr(default, field.attribute)]
+    if validates_itself(kind):
+        given = [field for field in given if field.attribute in getattr(default, "model_fields_set", vars(default))]
+    for field in tuple(given):
+        others = [one for one in given if one is not field]
+        with suppress(Exception):  # the class needs this argument
+            if getattr(build(kind, _arguments(default, others)), field.attribute) == getattr(default, field.attribute):
+                given = others
+    return _arguments(default, given)
+
+
+def _arguments(default: object, fields: list[Field]) -> dict[str, Any]:
+    found: dict[str, Any] = {}
+    for field in fields:
+        _put(found, field.paths[0], Kept(getattr(default, field.attribute)))
+    return found
 
 
 def _put(found: dict[str, Any], path: Path, value: object) -> None:
