@@ -400,3 +400,11 @@ def test_a_nested_class_derives_its_other_fields_from_a_deeper_key():
 
     kind = make_dataclass("App", [("db", Server, Server("a", 2)), ("fixed", Server, Server("a", url="given"))])
     assert read(kind, db__host="b", fixed__host="b") == kind(Server("b", 2), Server("b", url="given"))
+
+
+def test_a_key_below_an_incomplete_model_is_ignored():
+    class Incomplete(BaseModel):
+        it: "Undefined"  # noqa: F821, UP037
+
+    kind = make_dataclass("App", [("db", Incomplete | None, None)])
+    assert read(kind, db__it="1") == kind()

@@ -62,7 +62,8 @@ def _names(kind: type, prefix: str, folder: str) -> Iterator[str]:
         if (full := prefix + name).startswith(folder):
             yield full
         elif folder.startswith(full + "/") and has_fields(section := without_none(hint)):
-            yield from _names(section, full + "/", folder)
+            with suppress(TypeError):  # a model that pydantic cannot complete has no known fields
+                yield from _names(section, full + "/", folder)
 
 
 def _with_keys(kind: type, base: Mapping[str, Any], values: Mapping[str, bytes]) -> dict[str, Any]:
