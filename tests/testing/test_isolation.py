@@ -102,8 +102,14 @@ async def open_async():
 def prepared(coord_endpoints):
     asyncio.run(open_async())
 
+@pytest.fixture(scope="session")
+def shared():  # it ends with the last test, which has no marker
+    with create_app() as client:
+        yield
+        client.put("ended", b"")
+
 @pytest.mark.coord_allow(os.environ["REAL"])
-def test_allowed(prepared):
+def test_allowed(prepared, shared):
     with create_app() as client:
         client.put("allowed", b"")
 
@@ -128,4 +134,4 @@ def test_a_client_that_a_function_makes_reaches_another_host_only_if_allowed(
         monkeypatch.setenv("REAL", node.endpoint.replace("127.0.0.1", "127.1"))  # to coord, the name of a host
         pytester.makepyfile(OF_A_FACTORY)
         pytester.runpytest_subprocess("--strict-markers").assert_outcomes(passed=4)
-        assert [pair.key for pair in client.range("", prefix=True)] == [b"allowed", b"async", b"local"]
+        assert [pair.key for pair in client.range("", prefix=True)] == [b"allowed", b"async", b"ended", b"local"]
