@@ -118,6 +118,11 @@ def test_refused(coord_endpoints):
         with pytest.raises(coord.ConnectionFailed, match=r"must not reach 127.1:.*coord_allow"):
             use()
 
+def test_pinned(coord_endpoints, monkeypatch):
+    monkeypatch.setattr("coord.testing.isolation._is_local", lambda host: host == "localhost")
+    with pytest.raises(coord.ConnectionFailed, match="must not reach"):
+        coord.connect_sync(os.environ["REAL"].replace("127.1", "localhost") + " at 127.0.0.1").put("leak", b"")
+
 @pytest.mark.parametrize("host", ["127.0.0.1", "localhost"])
 def test_local(coord_endpoints, host):
     with coord.connect_sync(os.environ["REAL"].replace("127.1", host), timeout=60) as client:
@@ -133,5 +138,5 @@ def test_a_client_that_a_function_makes_reaches_another_host_only_if_allowed(
     with node, coord.connect_sync(node.endpoint) as client:
         monkeypatch.setenv("REAL", node.endpoint.replace("127.0.0.1", "127.1"))  # to coord, the name of a host
         pytester.makepyfile(OF_A_FACTORY)
-        pytester.runpytest_subprocess("--strict-markers").assert_outcomes(passed=4)
+        pytester.runpytest_subprocess("--strict-markers").assert_outcomes(passed=5)
         assert [pair.key for pair in client.range("", prefix=True)] == [b"allowed", b"async", b"ended", b"local"]

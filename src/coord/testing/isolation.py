@@ -163,7 +163,8 @@ class Isolation:
             self._redirect.add_new(driver)
 
     def _remote(self, rotation: Rotation) -> set[str]:
-        return {str(one) for one in rotation.endpoints if not _is_local(one.host) and str(one) not in self._allowed}
+        remote = (one for one in rotation.endpoints if not _is_local(one.address[0] if one.address else one.host))
+        return set(map(str, remote)).difference(self._allowed)
 
     def _check(self, rotation: Rotation, advice: str) -> None:
         if rotation in self._simulated:
