@@ -59,7 +59,8 @@ class Cents(Decimal):
 
 
 class Pause(timedelta):
-    pass
+    def __new__(cls, days=0, seconds=0):
+        return super().__new__(cls, days, seconds)
 
 
 class ParsedAddress(Address):
@@ -116,7 +117,8 @@ def value_of(hint, text):
         (ParsedAddress, "db:5", ParsedAddress("db:5")),
         (Minutes, "5", Minutes(5)),
         (Cents, "5", Cents(5)),
-        (Pause, "5s", Pause(seconds=5)),
+        (Cents, "12345678901234567801.0", Decimal("123456789012345678.01")),
+        (Pause, "5", Pause(seconds=5)),
         (timedelta, "30", timedelta(seconds=30)),
         (timedelta, "0.25", timedelta(milliseconds=250)),
         (timedelta, "1h30m", timedelta(minutes=90)),

@@ -244,8 +244,7 @@ def _as_class(found: Any, kind: Any, inner: tuple[Any, ...]) -> Any:
         if (named := by_name(found, kind)) is None:
             raise TypeError
         return build(kind, named)
-    # A subclass with a constructor of its own, such as an enum or `Minutes`, knows best what a number means.
-    if any(kind.__new__ is one.__new__ for one in (Decimal, Fraction, timedelta)):
+    if (issubclass(kind, Decimal | Fraction) or _takes_days(kind)) and not issubclass(kind, Enum):
         return _as_number(found, kind)
     # These would keep a number in place of text, or cut off its fraction.
     if not issubclass(kind, Enum) and (
@@ -274,13 +273,20 @@ def _items(found: list[Any], kind: type, inner: tuple[Any, ...]) -> Iterator[Any
     return map(convert, found, kinds)
 
 
+def _takes_days(kind: type) -> bool:
+    """Return whether `kind` is made as a `timedelta` is. A subclass such as `Minutes` reads its value itself."""
+    if not issubclass(kind, timedelta):
+        return False
+    return kind.__new__ is timedelta.__new__ or all(one.attribute == "days" for one in fields_of(kind)[:1])
+
+
 def _as_number(found: Any, kind: Any) -> Any:
     if type(found) not in (_Digits, int, str):
         raise TypeError
     text = found.text if type(found) is _Digits else str(found)
     if issubclass(kind, timedelta):
         return kind(seconds=_seconds(text.strip()))
-    number = kind(text)
+    number = kind(Decimal(text) if type(found) is _Digits else found)
     hash(number)  # refuses a signalling NaN, which would raise when the settings are compared
     return number
 
