@@ -124,6 +124,13 @@ def test_a_server_gets_the_socket_and_the_watchdog_that_systemd_gave_to_coord(
     assert (text, rest) == ("socket", f"{own} {own} none $(a); b\n" if pid == "$$" else "1 1 7 $(a); b\n")
 
 
+def test_a_server_under_systemd_gets_variables_that_a_shell_would_drop(coord_endpoints: str) -> None:
+    unit = 'WATCHDOG_PID=$$ exec env log.level=debug "$@"'
+    words = ["sh", "-c", unit, "unit", *COORD, "lock", "a", "--", "printenv", "log.level", "ABSENT"]
+    done = subprocess.run(words, env=clean_environ(COORD_ENDPOINTS=coord_endpoints), capture_output=True, check=False)
+    assert (done.returncode, done.stdout) == (1, b"debug\n")
+
+
 def test_a_command_may_inherit_over_1024_files(coord_endpoints: str) -> None:
     caller = """
 import os, resource, sys

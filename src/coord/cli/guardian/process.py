@@ -290,8 +290,6 @@ class Job:
     def spawn(self, command: list[str]) -> None:
         """Start the command. Raises `OSError` if it cannot be run."""
         group = self._callers_group if self._is_subreaper and self._terminal is not None else 0
-        if handover := _hand_over_from_systemd():
-            command = ["/bin/sh", "-c", f'{handover} exec "$0" "$@"', *command]
         try:
             self.pid = _spawn(command, group, self.relay)
         except OSError as error:
@@ -549,18 +547,28 @@ class Guardian:
             self._job.terminate(signal.SIGTERM)
 
 
-def _hand_over_from_systemd() -> str:
-    """Return the words with which a shell takes the socket and the watchdog that systemd has given to coord, if any.
+def _spawn_in_place_of_coord(command: list[str], group: int, relay: ErrorRelay | None, names: list[str]) -> int:
+    """Start a command with its own pid in the variables `names`, so that it takes systemd's socket and watchdog.
 
-    A server uses those only if a variable has its own pid, which is not known before the command has started.
+    The pid is known only after a fork. A shell could set it too, but would drop variables such as `log.level`.
     """
-    names = [name for name in ("LISTEN_PID", "WATCHDOG_PID") if os.environ.get(name) == str(os.getppid())]
+    import subprocess  # imported lazily, because it takes time to load
+
+    def set_pids() -> None:
+        os.environ.update(dict.fromkeys(names, str(os.getpid())))
+
     if "LISTEN_PID" in names:
         os.environ.pop("LISTEN_PIDFDID", None)  # this names coord's process too, and is optional
-    return " ".join(f"export {name}=$$;" for name in names)
+    stderr = None if relay is None else relay.sink
+    # The only other thread is the relay's, which holds no lock that `set_pids` needs.
+    child = subprocess.Popen(command, stderr=stderr, close_fds=False, process_group=group, preexec_fn=set_pids)  # noqa: PLW1509
+    child.returncode = 0  # or `subprocess` would reap the command, whose status `Job.poll` needs
+    return child.pid
 
 
 def _spawn(command: list[str], group: int, relay: ErrorRelay | None) -> int:
+    if names := [name for name in ("LISTEN_PID", "WATCHDOG_PID") if os.environ.get(name) == str(os.getppid())]:
+        return _spawn_in_place_of_coord(command, group, relay, names)
     # Python ignores these two signals, and the command would inherit that.
     defaults = [signal.SIGPIPE, signal.SIGXFSZ]
     actions = [] if relay is None else [(os.POSIX_SPAWN_DUP2, relay.sink, 2)]
