@@ -273,9 +273,9 @@ def _items(found: list[Any], kind: type, inner: tuple[Any, ...]) -> Iterator[Any
     return map(convert, found, kinds)
 
 
-def _takes_days(kind: type) -> bool:
+def _takes_days(kind: Any) -> bool:
     """Return whether `kind` is made as a `timedelta` is. A subclass such as `Minutes` reads its value itself."""
-    if not issubclass(kind, timedelta):
+    if timedelta not in kind.__mro__:
         return False
     return kind.__new__ is timedelta.__new__ or all(one.attribute == "days" for one in fields_of(kind)[:1])
 
