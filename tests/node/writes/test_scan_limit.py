@@ -26,18 +26,19 @@ from tests.node.conftest import play
 
 NAMES = [b"k/%04d" % number for number in range(1000)]
 KEYS = SortedKeys.of(NAMES, lambda block: (1, 1))
+NONE = SortedKeys()
 ALL = mod_revision("k/", prefix=True) > 0
 WRITE = op.put("done", b"")
 
 
-def is_refused(when: Any = (), then: Any = (), orelse: Any = ()) -> bool:
-    return check_scans(txn_arguments(when, then, orelse), KEYS) is not None
+def is_refused(when: Any = (), then: Any = (), orelse: Any = (), dead: SortedKeys = NONE) -> bool:
+    return check_scans(txn_arguments(when, then, orelse), KEYS, dead) is not None
 
 
 def test_the_limit_is_twice_the_keys_of_the_store_plus_100_000() -> None:
     assert not is_refused([ALL] * 102)
     assert not is_refused([*[ALL] * 102, version("l", range_end="k") > 0, version("l", range_end="\0") > 0])
-    error = check_scans(txn_arguments([*[ALL] * 102, version("k/0999", range_end="\0") > 0], [], []), KEYS)
+    error = check_scans(txn_arguments([*[ALL] * 102, version("k/0999", range_end="\0") > 0], [], []), KEYS, NONE)
     assert (type(error), error.kind) == (InvalidArgument, Kind.TXN_SCANS_TOO_MUCH)
     assert "cover 102,001 keys together, but at most 102,000 are allowed" in error.text
 
@@ -55,6 +56,14 @@ def test_only_a_plain_range_counts_up_to_its_limit(options: Any, counted: int) -
     fitting = [op.get("k/", prefix=True, **options)] * (102_000 // counted)
     assert not is_refused(then=fitting)
     assert is_refused(then=fitting, orelse=[op.get("k/", prefix=True, limit=1)])
+
+
+def test_a_range_at_an_earlier_revision_counts_the_deleted_keys_too() -> None:
+    dead = SortedKeys.of([b"gone/%04d" % number for number in range(2000)], lambda block: (1, 1))
+    fitting = [op.get("gone/", prefix=True, revision=1)] * 53 + [op.get("gone/", prefix=True)] * 50
+    assert not is_refused(then=fitting, dead=dead)
+    assert is_refused(then=[*fitting, op.get("gone/", prefix=True, revision=1, limit=1)], dead=dead)
+    assert is_refused([ALL] * 103, dead=dead)
 
 
 def test_empty_ranges_make_up_for_no_others() -> None:

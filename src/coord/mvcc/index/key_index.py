@@ -133,10 +133,10 @@ class KeyIndex:
 
     __slots__ = (
         "_cache",
-        "_dead",
         "_history",
         "_keys_changed_at",
         "_states",
+        "dead",
         "keys",
         "listings",
         "past_counts",
@@ -153,7 +153,7 @@ class KeyIndex:
         self.keys = SortedKeys(markers=SortedKeys())
         """The live keys, in order. Deleted keys are kept apart, because locks and queues leave many of them until the
         next compaction, and they would slow down scans."""
-        self._dead = SortedKeys()
+        self.dead = SortedKeys()
         """The deleted keys whose history is not compacted yet, for reads at older revisions."""
         self._cache = ListCache(_STATE_BYTES)
         self._keys_changed_at = 0
@@ -217,7 +217,7 @@ class KeyIndex:
             return mod, 1, 0, None
         create, version, old_lease = _REST.unpack_from(old, -_REST_BYTES)
         if not version:
-            self._dead.remove(key)
+            self.dead.remove(key)
             self.keys.add(key, mod)
             self._keys_changed_at = create = mod
         version += 1
@@ -236,7 +236,7 @@ class KeyIndex:
         if self._cache.starts:
             self._cache.drop(key)
         self.keys.remove(key)
-        self._dead.add(key, mod)
+        self.dead.add(key, mod)
         self._keys_changed_at = mod
         self._push_state(shard, key, _STATE.pack(mod, sub | DELETED, 0, 0, 0))
         return _REST.unpack_from(old, -_REST_BYTES)[2], old
@@ -265,7 +265,7 @@ class KeyIndex:
             return
         packed = self._states[shard][key]
         if (not old[VERSION]) != (packed[_VERSION] == _NO_VERSION):
-            before, after = (self._dead, self.keys) if old[VERSION] else (self.keys, self._dead)
+            before, after = (self.dead, self.keys) if old[VERSION] else (self.keys, self.dead)
             before.remove(key)
             after.add(key, self._keys_changed_at)
             if old[VERSION]:
@@ -295,7 +295,7 @@ class KeyIndex:
 
         `newest` is the store's current revision.
         """
-        self.keys, self._dead = self._ordered(are_dead=False), self._ordered(are_dead=True)
+        self.keys, self.dead = self._ordered(are_dead=False), self._ordered(are_dead=True)
         self._keys_changed_at = newest
 
     def _ordered(self, *, are_dead: bool) -> SortedKeys:
@@ -318,7 +318,7 @@ class KeyIndex:
 
         False is certain. `revision` must not be compacted.
         """
-        for among in (self.keys, self._dead):
+        for among in (self.keys, self.dead):
             # `slice` returns the keys of all blocks (groups of adjacent keys) that gained a key after `revision`. The
             # blocks at the two ends of the range may have gained one outside the range, so keys are checked one by one.
             # If there are more keys than two blocks can hold, a block inside the range has changed.
@@ -341,7 +341,7 @@ class KeyIndex:
         if self.has_same_keys(revision):
             return live
         # Add the keys that were deleted after `revision`, because they may have existed at that revision.
-        dead = self._dead.slice(start, live[-1] if len(live) == count else end, count, revision)
+        dead = self.dead.slice(start, live[-1] if len(live) == count else end, count, revision)
         return sorted([*live, *dead])[:count] if dead else live
 
     def list_at(
@@ -396,7 +396,7 @@ class KeyIndex:
 
     def count_stored(self, start: bytes, end: bytes | None) -> int:
         """Return how many keys `[start, end)` has, with the deleted ones that still have records."""
-        return self.keys.count(start, end) + self._dead.count(start, end)
+        return self.keys.count(start, end) + self.dead.count(start, end)
 
     def written_around(self, keys: Iterable[bytes], after: int, until: int) -> list[tuple[int, bytes]]:
         """Return `(mod revision, key)` for those of `keys` that have a record above `after`, and one up to `until`.
@@ -442,7 +442,7 @@ class KeyIndex:
         are included. `stop` is below `end` if there are more than `keys_max`.
         """
         created = self.keys.slice(start, end, keys_max, revision)
-        near = sorted(created + self._dead.slice(start, end, keys_max, revision))[:keys_max]
+        near = sorted(created + self.dead.slice(start, end, keys_max, revision))[:keys_max]
         if len(near) == keys_max:
             end = near[-1] + b"\0"
             del created[bisect_left(created, end) :]
@@ -456,7 +456,7 @@ class KeyIndex:
     def forget(self, keys: Iterable[bytes]) -> None:
         """Remove keys from the sorted set of deleted keys, after `prune` has dropped all their history."""
         for key in keys:
-            self._dead.remove(key)
+            self.dead.remove(key)
 
     def found_at(self, keys: Iterable[bytes], revision: int) -> list[Found]:
         """Return `(key, position, create revision, version)` for those of `keys` that exist at `revision`."""

@@ -8,6 +8,7 @@ member counts the keys in its index, without reading them.
 from __future__ import annotations
 
 from collections.abc import Iterator
+from operator import add, mul
 from typing import Any, Final
 
 from coord.errors import ApiError, InvalidArgument, Kind
@@ -25,18 +26,25 @@ _ALL: Final = 2**63
 _IS_ABSENT: Final = int(CompareTarget.CREATE), int(CompareResult.EQUAL), 0
 
 
-def check_scans(txn: list[Any], keys: SortedKeys) -> ApiError | None:
-    """Return the error for a valid transaction that would scan too many of the store's `keys`, or else None."""
+def check_scans(txn: list[Any], keys: SortedKeys, dead: SortedKeys) -> ApiError | None:
+    """Return the error for a valid transaction that would scan too many of the store's `keys`, or else None.
+
+    A range at an earlier revision also scans the `dead` keys, which are deleted but not compacted.
+    """
     scanned = list(_scanned(txn))
     # Most transactions have few ranges or narrow ones, and need no exact count.
     if len(scanned) <= TXN_STORE_SCANS_MAX:
         return None
-    intervals, limits = zip(*scanned, strict=True)
+    intervals, limits, are_past = zip(*scanned, strict=True)
     at_most = ((1 + max(0, keys.count_blocks(*one))) * BLOCK_KEYS_MAX for one in intervals)
-    if sum(map(min, at_most, limits)) <= TXN_SCANNED_KEYS_SPARE:
+    if not any(are_past) and sum(map(min, at_most, limits)) <= TXN_SCANNED_KEYS_SPARE:
         return None
-    covered = sum(map(min, keys.count_each(intervals), limits))
+    counts = keys.count_each(intervals)
     allowed = TXN_STORE_SCANS_MAX * len(keys) + TXN_SCANNED_KEYS_SPARE
+    if dead and any(are_past):
+        counts = map(add, counts, map(mul, dead.count_each(intervals), are_past))
+        allowed += TXN_STORE_SCANS_MAX * len(dead)
+    covered = sum(map(min, counts, limits))
     if covered <= allowed:
         return None
     return InvalidArgument(
@@ -46,16 +54,19 @@ def check_scans(txn: list[Any], keys: SortedKeys) -> ApiError | None:
     )
 
 
-def _scanned(txn: list[Any]) -> Iterator[tuple[Interval, int]]:
-    """Yield each interval that a transaction may scan, in both branches and at any depth, and at most how many keys."""
+def _scanned(txn: list[Any]) -> Iterator[tuple[Interval, int, bool]]:
+    """Yield each interval that a transaction may scan, in both branches and at any depth.
+
+    With each come the most keys that the scan takes, and whether the scan is of an earlier revision.
+    """
     for op, arguments in each_operation([[_TXN, txn]]):
         if op == _TXN:
             for compare in arguments[0]:
                 # The first key of a range decides `create_revision == 0`.
                 if len(compare) > 4 and compare[4] and (compare[0], compare[1], compare[3]) != _IS_ABSENT:
-                    yield interval(compare[2], compare[4]), _ALL
+                    yield interval(compare[2], compare[4]), _ALL, False
         elif op == _RANGE and len(arguments) > 1 and arguments[1]:
             request = RangeRequest(*arguments)
             if not request.count_only:
                 stops_early = request.limit > 0 and not request.has_filter and is_in_key_order(request)
-                yield request.interval, request.limit if stops_early else _ALL
+                yield request.interval, request.limit if stops_early else _ALL, request.revision > 0
