@@ -74,9 +74,16 @@ MUTANTS: Final = (
     _mutant(
         "sweep a bucket that is not full yet",
         "S50",
-        "coord.client.updates.rates",
+        "coord.client.updates.bucket_requests",
         "if buckets.is_full(kv.value, now_ns)",
         "if buckets.full_at_ns(kv.value)",
+    ),
+    _mutant(
+        "add to a bucket that another client has emptied",
+        "S50",
+        "coord.client.updates.bucket_requests",
+        "text_of(one.latest_ns)",
+        "text_of(2 * one.latest_ns)",
     ),
     _mutant(
         "keep the keys of a view that were deleted in a gap",

@@ -50,6 +50,7 @@ _TYPES: Final = {
     "Mapping": _having("a dict", "keys"),
     "Random": _having("a random.Random", "random"),
     "Tls": _having("a coord.Tls", "context"),
+    "Limit": _having("a coord.Limit", "period"),
     "held.LockRequest": _having("a holder from client.locks()", "key"),
     **dict.fromkeys(("Callable", "checks.CheckFunction", "Clock", "Dial"), _Type("a function", callable)),
     **dict.fromkeys(("Session", "BlockingSession"), _having("a session", "_holder")),

@@ -114,7 +114,7 @@ def test_threads_share_a_rate_limit_and_closing_ends_their_wait():
         return True
 
     with served() as (_, listener), a_client(listener, timeout=60) as client, ThreadPoolExecutor(8) as pool:
-        assert client.rate_limit("r", 5, 100, cost=5) is None
+        assert client.rate_limit("r", 5, 100, cost=5).remaining == 0
         assert not any(pool.map(is_admitted, range(8)))
         waiter = pool.submit(client.rate_limit, "r", 5, 100, wait=None)
         wait_until(lambda: client.range_response("r/", prefix=True).kvs[0].version == 2)

@@ -7,7 +7,7 @@ import pytest
 
 import coord
 from bench.launcher import until
-from coord.client.updates.increments import IncrementState
+from coord.client.updates.aio import Updates
 from tests.cli.runners import clean_environ, run_here
 from tests.integration.releases import TODAY
 from tests.integration.upgrades.test_upgrade import replace, start_with_formats
@@ -28,7 +28,7 @@ def test_each_number_is_given_once_and_none_is_skipped(make_cluster, lowering, l
         return client._driver.run(cluster_adds)
 
     async def cluster_adds(driver):
-        return IncrementState.of(driver).cluster_adds
+        return Updates.of(driver).cluster_adds
 
     with coord.connect_sync(cluster.endpoints, timeout=TIMEOUT_S) as client:
         with last.living(cluster.endpoints, PROGRAM), TODAY.living(cluster.endpoints, PROGRAM):

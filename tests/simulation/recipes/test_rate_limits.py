@@ -9,14 +9,30 @@ import pytest
 import trio
 from attrs import evolve
 
-from coord import CoordError, LockLost, OutcomeUnknown
+from coord import CoordError, Limit, LockLost, OutcomeUnknown
 from coord.client.updates.buckets import key_of
-from coord.client.updates.rates import CLOCK_KEPT_S
+from coord.client.updates.rates import CLOCK_KEPT_S, LIMITS_MAX
 from coord.errors import QuotaExceeded
-from simulators.nodes.scenarios.safety import others, play
+from simulators.nodes.scenarios.safety import others
+from simulators.nodes.scenarios.safety import play as play_scenario
 from tests.client.connection import test_auth_changes
 from tests.client.updates.rig import before_write, gather
-from tests.client.updates.test_rate_limit import KEY, PREFIX, keys, refusal
+from tests.client.updates.test_rate_limit import EPOCH_S, KEY, PREFIX, SWEEPER, keys, refusal
+
+
+def set_date(cluster, epoch_s=EPOCH_S):
+    for member in cluster.members.values():
+        member.host.settings = evolve(member.host.settings, epoch_s=epoch_s)
+
+
+def play(scenario, seed=1, **options):
+    """Run a scenario on a cluster that can add to buckets."""
+
+    async def dated(cluster):
+        set_date(cluster)
+        await scenario(cluster)
+
+    play_scenario(dated, seed, founds_newest=True, **options)
 
 
 def test_the_clock_of_a_host_does_not_matter(monkeypatch):
@@ -37,11 +53,9 @@ def test_the_clock_of_a_host_does_not_matter(monkeypatch):
 @pytest.mark.parametrize("ahead_s", [-300, 300])
 def test_the_limit_holds_again_soon_after_the_leaders_clock_has_jumped(ahead_s):
     async def scenario(cluster):
-        host = cluster.members["n1"].host
-        host.settings = evolve(host.settings, epoch_s=1000)
         async with cluster.client("a") as one, cluster.client("b") as two:
             await refusal(one, cost=10)
-            host.settings = evolve(host.settings, epoch_s=1000 + ahead_s)
+            set_date(cluster, EPOCH_S + ahead_s)
             await trio.sleep(CLOCK_KEPT_S)
             assert [await refusal(client) for client in [one, two] * 8].count(0) == 10
 
@@ -51,17 +65,20 @@ def test_the_limit_holds_again_soon_after_the_leaders_clock_has_jumped(ahead_s):
 @pytest.mark.slow
 def test_a_restricted_user_in_a_namespace():
     async def scenario(cluster, root):
+        set_date(cluster)
         await root.auth_enable(insecure=True)
         await root.role_add("one")
         await root.role_grant("one", "readwrite", b"app/" + KEY)
         await root.user_revoke("bob", "app")
         await root.user_grant("bob", "one")
-        await root.put(b"app/" + PREFIX + b"1", b"0" * 19)
+        sweeper = b"app/" + key_of(PREFIX, SWEEPER.encode(), 100)
+        await root.role_grant("one", "readwrite", sweeper)
+        await root.put(b"app/" + PREFIX + b"x", b"0" * 19)
         for user in ("ann", "bob"):
             async with cluster.client(user, user=user, password="old", namespace="app/") as client:
-                assert await refusal(client, cost=5) == 0
+                await client.rate_limit_together([Limit("r", 10, 100), Limit("r", 10, 100, key=SWEEPER)], cost=5)
                 assert bool(await refusal(client, cost=5, limit=9)) is True
-        assert [kv.key async for kv in root.range("", prefix=True)] == [b"app/" + KEY]
+        assert [kv.key async for kv in root.range("", prefix=True)] == [b"app/" + KEY, sweeper]
 
     test_auth_changes.play(scenario)
 
@@ -77,7 +94,7 @@ def test_a_full_quota_makes_room_for_a_new_bucket_if_one_is_idle():
             assert await refusal(client, key="last") == 0
             assert await keys(client) == [key_of(PREFIX, b"last", 100)]
 
-    play(scenario, size=1, founds_newest=True)
+    play(scenario, size=1)
 
 
 def test_its_writes_are_never_fenced():
@@ -115,6 +132,11 @@ def test_a_write_whose_answer_is_lost_spends_once():
             before_write(client, 1, lose_the_answer)
             assert await gather(*[partial(refusal, client, 10, 10_000)] * 3) == [0] * 3
             assert [await refusal(client, 10, 10_000) for _ in range(10)].count(0) == 7
+            # The answer is kept even for the most limits with long keys.
+            limits = [Limit("r", 10, 10_000, key=str(key) * 2000) for key in range(LIMITS_MAX)]
+            await client.rate_limit_together(limits)
+            before_write(client, 1, lose_the_answer)
+            assert (await client.rate_limit_together(limits)).remaining == 8
 
     play(scenario, size=1)
 

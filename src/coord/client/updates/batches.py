@@ -15,11 +15,12 @@ from attrs import define, field
 from coord.client.core.retry import attempt_timeout_s, closed_before_answer, timed_out
 from coord.client.driver import Driver
 from coord.client.log import LOG
-from coord.client.requests import Request, range_
-from coord.client.updates.aio import call_time, rounded, too_late
+from coord.client.requests import Request, range_, status
+from coord.client.updates.aio import Updates, call_time, rounded, too_late
 from coord.client.updates.turns import Seen, Turn
 from coord.errors import ClientClosed, OutcomeUnknown
 from coord.loops.loop import Event, Scope
+from coord.protocol.features import ADDS
 
 READ_EVERY: Final = 8
 """Every so many turns, a compare-and-set starts from a read, although the client knows what it wrote last.
@@ -178,6 +179,18 @@ class Batch[AnyShare: Share[Any]]:
         if not self.sharing:
             raise NobodyWaitsError
         return self.sharing
+
+    async def _cluster_adds(self, updates: Updates) -> bool:
+        """Return whether the cluster knows the flag `add`. Ask, unless it does, or the client has asked recently.
+
+        Simply trying an add would be worse. Suppose that an older cluster is asked to add, and the connection breaks
+        before its refusal arrives. The client sends the add again, and is refused. By S19, that refusal says nothing
+        about the first attempt, so the call would end in `OutcomeUnknown`, where a compare-and-set would have worked.
+        """
+        if not updates.cluster_adds and self.driver.now() >= updates.ask_again_at:
+            version = (await self._ask(status())).cluster_version
+            updates.note_adds(self.driver.now(), cluster_adds=ADDS.is_on(version))
+        return bool(updates.cluster_adds)
 
     async def _read(self) -> Seen:
         kvs = (await self._ask(range_(self.key, {}, 0))).kvs
