@@ -2,7 +2,7 @@
 
 Each caller makes its next call when it has the answer to the last, on a random key. The limit is so high that all calls
 are admitted, except in the row `refused`. With 10 000 keys, coord's buckets are full again at once, so most calls
-create one and sweep, which is its most expensive case. The sides take turns, and a figure is the median of the rounds.
+create one, and some sweep, which costs the most. The sides take turns, and a figure is the median of the rounds.
 All clients of a row are in this process, each with its own connections.
 """
 
@@ -57,6 +57,7 @@ ROWS: Final = (
     Row(1, 100, 1, limit=1),
     Row(4, 1, 1),
     Row(16, 1, 1),
+    Row(100, 1, 1),
     Row(4, 25, 1),
 )
 

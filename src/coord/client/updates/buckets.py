@@ -59,11 +59,12 @@ class Call(NamedTuple):
 
 
 class Verdict(NamedTuple):
-    """Whether a call has spent its units, in how many seconds they are there, and what is left then."""
+    """Whether a call has spent its units, and in how many seconds they are there."""
 
     is_booked: bool
     due_in_s: float
-    left: Allowance
+    dues_ns: list[int]
+    """When the units of each bucket are there, or since when if that is negative."""
 
 
 class Spent(NamedTuple):
@@ -138,11 +139,11 @@ def spend(stored: Sequence[bytes | None], now_ns: int, calls: Sequence[Call]) ->
     for prices, wait_s in calls:
         after = [at + price.cost_ns for at, price in zip(full_at, prices, strict=True)]
         dues_ns = [at - price.period_ns - now_ns for at, price in zip(after, prices, strict=True)]
-        ahead_ns = int(min(max(wait_s, 0), booked_s(prices)) * NS_PER_S)
-        if is_booked := max(dues_ns) <= ahead_ns:
+        ahead_ns = int(min(wait_s, booked_s(prices)) * NS_PER_S) if wait_s > 0 else 0
+        if is_booked := (last_ns := max(dues_ns)) <= ahead_ns:
             full_at = after
             room_ns.append([ahead_ns - due_ns for due_ns in dues_ns])
-        verdicts.append(Verdict(is_booked, max(dues_ns) / NS_PER_S, _tightest(prices, dues_ns)))
+        verdicts.append(Verdict(is_booked, last_ns / NS_PER_S, dues_ns))
     spent = [
         Spent(end, end - start, start + min(rooms))
         for start, end, rooms in zip(before, full_at, zip(*room_ns, strict=True), strict=False)
@@ -150,7 +151,7 @@ def spend(stored: Sequence[bytes | None], now_ns: int, calls: Sequence[Call]) ->
     return spent, verdicts
 
 
-def _tightest(prices: Sequence[Price], dues_ns: Sequence[int]) -> Allowance:
+def tightest(prices: Sequence[Price], dues_ns: Sequence[int]) -> Allowance:
     """Return what a call leaves of its tightest limit, at the time when it passes."""
     passes_ns = max(0, *dues_ns)
     left = [
