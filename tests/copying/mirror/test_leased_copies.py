@@ -76,6 +76,12 @@ def test_a_value_that_others_have_put_over_such_a_copy_is_kept(pair: Pair, is_be
     pair.check_refuses("'session/0'")
 
 
+def test_such_a_copy_is_kept_if_its_owner_has_put_it_again_with_a_lease_of_the_target(pair: Pair) -> None:
+    pair.target.history += [{SESSIONS[0]: Leased(b"v")}, {CHECKPOINTS: pair.checkpoint.to_value()}]
+    pair.compact(dict.fromkeys(SESSIONS))
+    pair.check_refuses("'session/0'")
+
+
 def test_copies_that_have_ended_or_become_locks_in_the_target_stop_nothing(pair: Pair) -> None:
     pair.source.history.append({b"lock/7": Leased(b"v")})
     pair.check_goes_on()

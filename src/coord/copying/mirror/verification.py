@@ -235,6 +235,8 @@ class _LeaseGuess:
     """The first revision of the source that the target may lack."""
     leased: LeasedCopies = field(factory=LeasedCopies)
     _surplus: list[bytes] = field(factory=list)
+    _owned: set[bytes] = field(factory=set)
+    """Those of them that have a lease in the target. A client may have moved there, and put the same value again."""
     _surplus_doubts: list[int] = field(factory=list)
     _doubts: list[int] = field(factory=list)
     """The fingerprints of the first few other copies about which the guess may be wrong."""
@@ -257,15 +259,18 @@ class _LeaseGuess:
         """Take a key that a copy would delete."""
         self.leased.add(found.key, found.value, 0)
         self._surplus.append(found.key)
+        if found.lease:
+            self._owned.add(found.key)
         if len(self._surplus_doubts) < DOUBTS_MAX:
             self._surplus_doubts.append(fingerprint(found.key, found.value))
 
     def without_lease(self, digest: int) -> set[bytes]:
-        """Return the keys that a copy would delete, except for those that `digest` is shown to include."""
+        """Return the keys that a copy would delete, except for the unowned ones that `digest` is shown to include."""
         # One key without a lease stops the mirror anyway. So these come last, and only serve to name the right ones.
         doubts = [*self._doubts, *self._surplus_doubts][:DOUBTS_MAX]
         wrong = explain(digest ^ self.leased.digest, doubts)
         keys = set(self._surplus if wrong is None else compress(self._surplus, wrong[len(self._doubts) :]))
+        keys |= self._owned
         for key in keys:
             self.leased.note(key, None, 0)
         return keys
