@@ -14,6 +14,7 @@ from coord.copying.mirror.changes import Event, WatchMessage
 from coord.copying.mirror.checkpoint import CHECKPOINTS
 from coord.copying.mirror.json_client import Json, MirrorError, WatchIdle
 from coord.copying.mirror.key_filter import KeyMapping
+from coord.copying.mirror.retries import Retries
 from coord.copying.mirror.target_watch import TargetWatch
 from coord.copying.mirror.verification import damaged_copies
 from coord.errors import Compacted
@@ -119,6 +120,38 @@ def test_own_writes_are_not_verified_and_need_no_watch_in_a_standby(
     for _ in range(2):
         pair.check_goes_on(other, write(pair.source, {b"a": None}), other, write(pair.source, {b"a": b"new"}))
     assert bool(pair.target.watched) == is_shared
+
+
+def test_changes_are_still_copied_while_the_target_refuses_the_watch(
+    pair: Pair, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    watch = InMemory.watch
+    errors: list[str] = []
+
+    @contextmanager
+    def refuse_in_target(cluster: InMemory, prefix: bytes, since: int) -> Iterator[object]:
+        if cluster is pair.target:
+            raise MirrorError("the node is full", is_transient=True)
+        created = [WatchMessage(cluster.newest, is_created=True)]
+        with watch(cluster, prefix, since) as stream:
+            yield SimpleNamespace(
+                endpoint=cluster.endpoint, next=lambda wait_s: created.pop() if created else stream.next(wait_s)
+            )
+
+    def fail(error: str) -> None:
+        errors.append(error)
+        if len(errors) == 1:
+            pair.source.history.append({b"a": b"new"})
+
+    monkeypatch.setattr(InMemory, "watch", refuse_in_target)
+    monkeypatch.setattr(engine, "TICK_S", 0.05)
+    pair.start()
+    pair.mirror.retries = Retries(fail, 0.0)
+    pair.target.history.append({b"theirs": b""})
+    pair.target.history.append({b"theirs": None})
+    pair.run(stops=lambda: len(errors) == 3)
+    assert errors == ["the node is full"] * 3
+    assert pair.target.values() == pair.source.values()
 
 
 def test_keys_are_verified_under_their_names_in_the_source() -> None:

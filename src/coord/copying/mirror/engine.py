@@ -427,7 +427,8 @@ class Mirror:
         """Apply the watch's events to the target. Return if the source client has failed over to another endpoint."""
         reassembler = Reassembler()
         backlog = Backlog(self.txn_limits)
-        polled_at_s = 0.0
+        # After a failed check, copy first. Otherwise a target that refuses the watch would never get a change.
+        polled_at_s = time.monotonic() if self._watch.has_failed else 0.0
         may_omit_deletes = self.source.may_omit_deletes()
         whole = self.checkpoint.since - 1
         while stream.endpoint == self.source.endpoint:

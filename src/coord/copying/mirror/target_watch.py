@@ -35,6 +35,8 @@ class TargetWatch:
     target: Cluster
     mapping: KeyMapping
     skips: Callable[[bytes], bool]
+    has_failed: bool = False
+    """True if the last check did not get to its end."""
     _seen: int = 0
     """Each change up to this revision was the mirror's own, or its key was among the suspects."""
     _suspects: set[bytes] = field(factory=set)
@@ -75,6 +77,7 @@ class TargetWatch:
 
     def check(self, verify: Callable[[Sequence[bytes] | None], None]) -> None:
         """Call `verify` with the keys that others have changed, in order, or with None if that could be any key."""
+        self.has_failed = True
         newest = self.target.revision(self.mapping.checkpoint_key)
         if newest < max(self._seen, self._checked):
             self.lose_track()  # the target was restored from a backup
@@ -97,6 +100,7 @@ class TargetWatch:
             self._verify_all(verify)
         elif self._suspects:
             self._verify_suspects(verify)
+        self.has_failed = False
 
     def close(self) -> None:
         """End the watch. The next check resumes it."""
