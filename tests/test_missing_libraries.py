@@ -125,6 +125,7 @@ def without(module: str, home: Path, *words: str, endpoint: str) -> subprocess.C
         ("attrs", "get a", "attrs"),
         ("cronsim", "once job --cron '* * * * *' true", "cronsim"),
         ("cryptography", "cert ca", "cryptography"),
+        ("cryptography", "serve --data-dir d --auto-tls --listen-client-urls https://127.0.0.1:{port}", "cryptography"),
         ("outcome", "top", "trio"),  # a dependency of trio
         ("websockets", "watch {long}", "websockets"),  # imported by the client's thread, for a long message
         ("lmdb", "dev --nodes 1 --port {port}", "lmdb"),  # imported by a child process

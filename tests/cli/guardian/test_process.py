@@ -214,7 +214,8 @@ def imports(path: str) -> Iterator[str]:
 
 def test_it_imports_nothing_that_takes_time() -> None:
     quick = {"__future__", "_thread", "ctypes", "errno", "os", "select", "signal", "stat", "sys", "time"}
-    assert set(imports(guardian.__file__)) <= quick
+    assert set(imports(guardian.__file__)) - quick == {"subprocess"}
+    assert "subprocess" not in vars(guardian), "only a server that takes systemd's socket needs it"
 
 
 NEVER_WAITS = """

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Iterable
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
@@ -12,9 +11,7 @@ from typing import Any
 import pytest
 import trustme
 
-from coord.cli.commands.nodes.serve import make_certificate
 from coord.config import load
-from coord.errors import ConfigError
 from coord.files.host_files import HostFiles
 from coord.hosts.certs import cluster_ca
 from coord.hosts.certs.files import make_self_signed, read_certificates
@@ -83,16 +80,6 @@ def test_given_certificates_take_precedence(tmp_path: Path) -> None:
     assert made == []
     own(tmp_path, made, **{"cert-file": "a", "key-file": "b", "peer-auto-tls": True}).prepare()
     assert len(made) == 1
-
-
-def test_without_cryptography_a_node_says_what_to_install(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    for name in [name for name in sys.modules if name.startswith("coord.hosts.certs")]:
-        monkeypatch.delitem(sys.modules, name)
-    monkeypatch.setitem(sys.modules, "cryptography", None)
-    with pytest.raises(
-        ConfigError, match=r"cannot make its certificate: .* needs? the Python package cryptography.*pip install"
-    ):
-        make_certificate(tmp_path, ["127.0.0.1"], 365)
 
 
 def test_the_certificate_has_the_names_of_balancers_and_no_other_word_of_the_whitelist(tmp_path: Path) -> None:

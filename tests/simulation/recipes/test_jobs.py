@@ -12,6 +12,7 @@ import pytest
 import trio
 from attrs import evolve
 
+from coord import unfenced
 from coord.client.driver import Driver
 from coord.client.recipes.jobs import caller
 from coord.errors import InvalidArgument, LockLost, OutcomeUnknown, RunFailed
@@ -274,7 +275,8 @@ async def test_get_takes_a_claimed_item_only_when_it_has_come_back(client, sessi
     await queue.put(b"a")
     with suppress(KeyError):
         async with queue.claim(session):
-            nursery.start_soon(get)
+            with unfenced():
+                nursery.start_soon(get)
             await trio.sleep(1)
             assert not got
             raise KeyError
