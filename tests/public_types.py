@@ -34,6 +34,8 @@ def scope(module):
         if isinstance(node, ast.If) and ast.unparse(node.test) == "TYPE_CHECKING":
             imports = [line for line in node.body if isinstance(line, ast.Import | ast.ImportFrom)]
             exec(compile(ast.Module(imports, []), module, "exec"), names)
+        elif isinstance(node, ast.TypeVar | ast.ParamSpec):
+            names.setdefault(node.name, getattr(typing, type(node).__name__)(node.name))
     return names
 
 

@@ -30,7 +30,9 @@ INTERNAL = {
         "CallerGone CallFault ConnectionFault MessageTooLarge RefusedError NotLeader HelloRefused KeyRefused "
         "SnapshotRejectedError SnapshotOutdatedError"
     ),
-    "a node or an offline command catches these": "ClusterStopped MalformedBatch MalformedPage TooNewError",
+    "a node or an offline command catches these": (
+        "ClusterStopped MalformedBatch MalformedPage TooHighError TooNewError"
+    ),
     "only a bug in coord raises this": "MalformedEventError",
 }
 """The exceptions that never leave coord's own code, by the reason. So does each class with a leading underscore."""

@@ -23,7 +23,7 @@ RIGHT: dict[str, Any] = {
     "Pairs": {"k": b"v"},
     "Mapping": {},
     "Sequence": ["a"],
-    "Iterable": ["a"],
+    "Iterable": [],
     "Callable": print,
     "type": make_dataclass("Empty", []),
     "held.LockRequest": coord.version("k") == 0,

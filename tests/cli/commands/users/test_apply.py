@@ -195,7 +195,7 @@ def test_a_password_changes_with_and_without_a_gap(host, root):
     def logs_in(password):
         try:
             with connect(host, password) as client:
-                return bool(client.user_get("shop"))
+                return client.user_get("shop") is not None
         except InvalidArgument:
             return False
 
