@@ -21,7 +21,10 @@ _CURL = """
 import ssl, sys, urllib.request
 url = sys.argv[-1]
 try:
-    page = urllib.request.urlopen(url, context=ssl._create_unverified_context())
+    context = ssl._create_unverified_context()
+    if "--cert" in sys.argv:
+        context.load_cert_chain(*(sys.argv[sys.argv.index(flag) + 1] for flag in ("--cert", "--key")))
+    page = urllib.request.urlopen(url, context=context)
 except (OSError, urllib.request.http.client.HTTPException):
     sys.exit(22)
 print(page.read().decode())

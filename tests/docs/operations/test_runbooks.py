@@ -82,9 +82,11 @@ def set_up(page: Page, hosts: list[Host]) -> None:
     on_all(hosts, start)
     first.run("export COORD_COMMAND_TIMEOUT=30s COORD_DIAL_TIMEOUT=30s")
     assert first.run(check).count("is healthy") == 3
-    # Until authentication is enabled, the addresses and the CA are enough for every client.
+    # Until authentication is enabled, every client needs a certificate.
     assert first.run("coord put greeting hello") == "OK\n"
-    assert "has_leader 1" in first.run("curl -s --cacert $COORD_CACERT https://10.0.0.1:7379/metrics | grep has_leader")
+    scrape = "curl -s --cacert $COORD_CACERT https://10.0.0.1:7379/metrics"
+    assert "has_leader" not in first.run(f"{scrape} || true")
+    assert "has_leader 1" in first.run(scrape.replace("-s ", "-s --cert $COORD_CERT --key $COORD_KEY "))
     first.run('until [ "$(coord member list | grep -c https://10.0.0.*https://10.0.0.)" = 3 ]; do sleep 0.2; done')
     assert all("config.url.unserved" not in host.log for host in hosts)
     for host in hosts:
@@ -93,7 +95,8 @@ def set_up(page: Page, hosts: list[Host]) -> None:
 
 def operate(page: Page, hosts: list[Host]) -> None:
     first, _, last = hosts
-    last.run(*page[RESTART])
+    (restart,) = page[RESTART]
+    last.run(restart.replace("curl -fsk", "curl -fsk --cert /etc/coord/n1.crt --key /etc/coord/n1.key"))
     assert "0 keys were written" in first.run(*page["Copy keys as text"])
     (make_space,) = page["Handle a full store or disk"]
     assert "compacted revision" in first.run(make_space)

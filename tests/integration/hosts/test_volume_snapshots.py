@@ -6,7 +6,7 @@ import shutil
 import signal
 import sqlite3
 from collections.abc import Iterator, Sequence
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 
 import pytest
@@ -55,6 +55,8 @@ def program(client: coord.BlockingClient) -> Iterator[None]:
         yield
 
         assert old.lost.wait(WAIT_S)
+        with suppress(coord.LockLost):
+            old.release()
         with pytest.raises(Compacted):
             watch.next(timeout=WAIT_S)
         put(client, "served")

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import signal
 import time
 from pathlib import Path
 
 import pytest
 
 import coord
+from bench.launcher import until
 from tests.integration.cluster import NodeProcess
 from tests.integration.conftest import MakeCluster
 from tests.integration.secured import SecuredCluster
@@ -72,10 +74,17 @@ def test_a_lock_outlasts_the_first_stall_of_fast_storage(make_cluster: MakeClust
 
 def test_a_serving_node_writes_no_bytecode(node: NodeProcess, tmp_path: Path) -> None:
     cache = tmp_path / "bytecode"
-    node.spawn(environ={"PYTHONPYCACHEPREFIX": str(cache), "PYTHONDONTWRITEBYTECODE": ""})
+    # coord imports all its own code before it serves, so a signal stands in for a library that imports late.
+    (tmp_path / "sitecustomize.py").write_text(
+        "import signal\nsignal.signal(signal.SIGURG, lambda *_: __import__('late'))"
+    )
+    (tmp_path / "late.py").write_text("import os\nos.remove(__file__)")
+    node.spawn(environ={"PYTHONPYCACHEPREFIX": str(cache), "PYTHONDONTWRITEBYTECODE": "", "PYTHONPATH": str(tmp_path)})
     node.wait_ready()
     assert list(cache.rglob("coord/server/main.*.pyc"))
-    assert not list(cache.rglob("on_trio.*.pyc")), "the node imports this module when its loop runs"
+    node.process.send_signal(signal.SIGURG)
+    until(lambda: not (tmp_path / "late.py").exists(), 30, "the late import")
+    assert not list(cache.rglob("late.*.pyc"))
 
 
 def test_a_client_connects_by_tls_while_the_files_of_the_certificates_do_not_answer(tmp_path: Path) -> None:

@@ -86,7 +86,7 @@ def started_process(
         def make_node(env: Environment) -> Node:
             return start.build(env, store, machine, wal, recovery, key=key, seed_urls=seed_urls, **node_options(config))
 
-        # Stop writing `.pyc` files (S54). The event loop imports some modules late, and would block if the file system
+        # Stop writing `.pyc` files (S54). A library may import a module late, which would block if the file system
         # with the bytecode cache were frozen by then.
         sys.dont_write_bytecode = True
         yield Process(
