@@ -493,3 +493,45 @@ async def test_limits_of_two_periods_hold_under_one_name(network, client):
 async def test_a_changed_limit_does_not_refill_the_bucket(network, client):
     assert await refusal(client, 10, cost=10) == 0
     assert await refusal(client, 20) == 5
+
+
+@scenario(2, versions=[7])
+async def test_a_call_that_was_expected_to_fail_pays_when_the_bucket_has_been_reset(network, client, other):
+    await refusal(client, cost=6)
+    await other.delete(KEY)
+    assert await gather(*[partial(refusal, client, cost=4)] * 2) == [0, 0]
+    assert await refusal(other, cost=4) == 20
+
+
+@scenario(2, versions=[7])
+async def test_a_client_remembers_the_buckets_that_it_has_used_last(network, client, other):
+    await refusal(other, cost=10)
+    await refusal(client)
+    for key in range(1100):
+        await refusal(client, cost=10, key=str(key))
+        if key == 500:
+            await refusal(client)
+    words = steps_of(client)
+    assert [await refusal(client, key=key) for key in ("", "1099")] == [10, 10]
+    assert words == ["read", "read"]
+
+
+@scenario(versions=[7])
+async def test_a_stall_excuses_no_later_one(network, client):
+    async def stall(seconds):
+        before_write(client, 1, partial(trio.sleep, seconds))
+        words = steps_of(client)
+        await refusal(client, 10, 1, wait=30, timeout=20)
+        return words.count("write")
+
+    assert [await stall(4), await stall(0), await stall(2)] == [2, 1, 2]
+    before_write(client, 1, partial(trio.sleep, 4))
+    await refusal(client, 10, 1, timeout=20)
+    # This write is quick, and then the program stands still.
+    words = steps_of(client)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(gather, *[partial(refusal, client, 10, 1, wait=30)] * 11)
+        await trio.sleep(0.05)
+        writes = words.count("write")
+        trio.lowlevel.current_clock().jump(2)
+    assert words.count("write") == writes + 1
