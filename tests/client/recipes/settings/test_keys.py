@@ -410,3 +410,36 @@ def test_a_key_below_an_incomplete_model_is_ignored():
 
     kind = make_dataclass("App", [("db", Incomplete | None, None)])
     assert read(kind, db__it="1") == kind()
+
+
+class Server(BaseModel):
+    model_config = ConfigDict(validate_by_name=True)
+    host: str = Field("none", alias="hostname")
+    port: int = 0
+
+
+@dataclass
+class FactoryOfDataclass:
+    other: list = field(default_factory=list)
+    server: Server = field(default_factory=lambda: Server(port=7))
+
+
+@attrs.frozen
+class FactoryOfAttrs:
+    other: list = attrs.Factory(list)
+    _server: Server = attrs.Factory(lambda: Server(port=7))
+    server = property(lambda self: self._server)
+
+
+class FactoryOfModel(BaseModel):
+    server: Server = Field(default_factory=lambda: Server(port=7))
+
+
+@pytest.mark.parametrize("kind", [FactoryOfDataclass, FactoryOfAttrs, FactoryOfModel])
+def test_a_deeper_key_keeps_the_other_fields_of_a_default_from_a_factory(kind):
+    assert read(kind, server__host="db").server == Server(host="db", port=7)
+
+
+def test_the_items_of_a_collection_must_be_readable_too():
+    with pytest.raises(TypeError, match="cannot be read"):
+        Schema(make_dataclass("Blobs", [("blobs", tuple[bytes, ...])]))
