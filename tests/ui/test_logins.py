@@ -29,6 +29,11 @@ def enter(page: Page, user: str) -> None:
     expect(page.get_by_role("button", name=f"Log out {user}")).to_be_visible()
 
 
+def serve_plain_page(page: Page, url: str) -> None:
+    # Without an icon, the browser would ask the node for one, and log the 404.
+    page.route(url, lambda route: route.fulfill(content_type="text/html", body="<link rel=icon href=data:,>down"))
+
+
 def expect_form(page: Page, node: str) -> None:
     expect(page.locator(".connected")).to_contain_text(node)
     expect(page.get_by_label("Password")).to_be_visible()
@@ -53,7 +58,8 @@ def test_no_member_lets_the_next_person_in_after_a_logout(tab: Page, script: str
 
 def test_a_page_that_the_tab_has_left_keeps_no_token(tab: Page, nodes: ProcessCluster) -> None:
     assert tab.evaluate("sessionStorage.length") == 0
-    tab.goto(f"http://{nodes['n2'].endpoint}/ui/icon.svg")
+    serve_plain_page(tab, "**/elsewhere")
+    tab.goto(f"http://{nodes['n2'].endpoint}/elsewhere")
     assert tab.evaluate("sessionStorage.length + localStorage.length") == 0
     assert tab.context.cookies() == []
 
@@ -64,7 +70,7 @@ def test_the_reload_of_an_error_page_gets_no_login(tab: Page, nodes: ProcessClus
     tab.get_by_role("link", name="n1").click()
     expect_form(tab, "n1")
     # A proxy's error page stands in for the page, so no script of coord runs that could remove the token.
-    tab.route("**/ui", lambda route: route.fulfill(content_type="text/html", body="<link rel=icon href=data:,>down"))
+    serve_plain_page(tab, "**/ui")
     tab.go_back()
     expect(tab.locator("body")).to_have_text("down")
     tab.unroute("**/ui")
