@@ -36,6 +36,9 @@ class _Parked:
 _parked: Final[dict[Task[Any], _Parked]] = {}
 _innermost: Final[dict[Task[Any], Scope]] = {}
 """The innermost scope of each task."""
+_cancelled: Final[dict[Task[Any], set[Scope]]] = {}
+"""The open scopes that are cancelled, for the few tasks that have any. Each held lock is a scope, so the other tasks
+must not search all their scopes at each call."""
 
 
 def current_task() -> Task[Any]:
@@ -116,7 +119,8 @@ def _shield_of(task: Task[Any]) -> Scope | None:
 
 def is_cancel_pending() -> bool:
     """Return True if the current task is cancelled, but has not received the error yet."""
-    scope = _innermost.get(current_task())
+    task = current_task()
+    scope = _innermost.get(task) if task in _cancelled else None
     while scope is not None and not scope.is_due and not scope.is_shield:
         scope = scope.outer
     return scope is not None and scope.is_due
@@ -223,7 +227,7 @@ class Scope:
         self._cancelling = task.cancelling()
         self._is_active = True
         if self.cancel_called:
-            self.deliver()
+            self._begin_to_cancel()
         elif self._deadline != math.inf:
             self.deadline = self._deadline
         return self
@@ -248,6 +252,10 @@ class Scope:
 
     def detach(self) -> None:
         """Deactivate the scope, and drop its reference to the task so that it does not keep the task alive."""
+        if self.cancel_called and self._task is not None:
+            _cancelled[self._task].discard(self)
+            if not _cancelled[self._task]:
+                del _cancelled[self._task]
         self._is_active = False
         self._task = None
 
@@ -287,7 +295,12 @@ class Scope:
         """Cancel the block."""
         if not self.cancel_called:
             self.cancel_called = True
-            self.deliver()
+            self._begin_to_cancel()
+
+    def _begin_to_cancel(self) -> None:
+        if self._task is not None:
+            _cancelled.setdefault(self._task, set()).add(self)
+        self.deliver()
 
     def withdraw(self) -> None:
         """Call `uncancel` on the task and mark this scope's cancellation as undelivered, to postpone it.
