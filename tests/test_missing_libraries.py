@@ -141,6 +141,20 @@ def test_a_command_ends_with_one_line(module: str, line: str, named: str, endpoi
 
 
 @pytest.mark.slow
+def test_dev_ends_with_the_advice_while_its_imports_are_still_deferred(endpoint: str, tmp_path: Path) -> None:
+    program = """
+import runpy
+from coord.system import deferred_imports
+deferred_imports._CHECK_S = 1000
+runpy.run_module("coord", run_name="__main__")
+"""
+    (tmp_path / "never_idle.py").write_text(program)
+    words = "never_idle", "dev", "--nodes=1", f"--port={free_port() // 10 * 10}"
+    done = without("lmdb", tmp_path, *words, endpoint=endpoint)
+    assert (done.returncode, done.stderr.count("cannot import the Python package lmdb")) == (1, 1)
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize("module", ["cbor2", "lmdb", "cronsim"])
 def test_a_fixture_fails_with_one_line_and_other_tests_run(module: str, endpoint: str, tmp_path: Path) -> None:
     tests = f"""

@@ -20,6 +20,7 @@ from coord.cli.commands.nodes.dev.fault_proxy import HOST
 from coord.cli.flags import Flag, Parsed, int_value, text_value
 from coord.cli.global_flags import Settings
 from coord.command_base.errors import CommandError, bad_arguments
+from coord.system.deferred_imports import catch_up
 from coord.text.shell import for_shell
 
 if TYPE_CHECKING:
@@ -97,6 +98,8 @@ async def _run(nodes: Sequence[DevNode], board: Board, screen: Screen, extra_fla
         screen.refresh()
         if not cluster.is_ready.is_set() and any(node.process and node.process.returncode == 1 for node in nodes):
             # If the node lacked a library, this import fails too, and ends the command with the advice what to install.
+            # Catch up first, because a deferred import would not reach that library.
+            catch_up()
             import_module("coord.server.main")
 
     cluster = DevCluster(nodes, board, screen.write_line, on_change, screen.is_colored, extra_flags, is_holding)
