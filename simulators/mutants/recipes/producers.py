@@ -8,7 +8,7 @@ from simulators.mutants.hunt import Mutant, Patch, SeedResult
 
 
 def _mutant(name: str, finds: str, old: str, new: str) -> Mutant:
-    return Mutant(name, "recipes", (Patch("coord.client.recipes.queue.put_and_get", old, new),), 12, 0, finds)
+    return Mutant(name, "recipes", (Patch("coord.client.recipes.queue.put", old, new),), 12, 0, finds)
 
 
 MUTANTS: Final = (

@@ -20,7 +20,7 @@ from coord.client.recipes.queue import shared_search
 from coord.client.recipes.queue.head import Head, Stored, read_head
 from coord.client.recipes.queue.item import Item
 from coord.client.recipes.queue.offer import CANDIDATES_MAX, Candidates
-from coord.client.recipes.queue.put_and_get import Getter
+from coord.client.recipes.queue.get import Getter
 from coord.client.recipes.queue.shared_search import SharedSearch, search_of
 from coord.client.recipes.runner import run
 from coord.client.recipes.session import Session
@@ -253,7 +253,7 @@ def test_a_get_that_wakes_in_vain_leaves_the_next_item_to_others_unless_a_timer_
 
         ticks = iter(range(100))
         state = Mock(clock=lambda: next(ticks) / 100, random=Mock(uniform=max), declare=lambda *_: ())
-        with patch("coord.client.recipes.queue.put_and_get.read_head", read):
+        with patch("coord.client.recipes.queue.get.read_head", read):
             return [step.lasting_s for step in islice(Getter(state, b"q/").find(), 4)]
 
     assert lasting_of_waits(math.inf) == pytest.approx([0, 0.04, 0.1, 0.1])

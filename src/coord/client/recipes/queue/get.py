@@ -1,37 +1,28 @@
-"""The protocol of a queue's `put` and `get`, as generators that do no I/O themselves."""
+"""The protocol of a queue's `get`, as generators that do no I/O themselves."""
 
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Sequence
-from typing import Final, cast
+from collections.abc import Callable
+from typing import Final
 
 from attrs import define, evolve, field
 
-from coord.client import op, requests, txn
+from coord.client import requests
 from coord.client.core.retry import is_outage
-from coord.client.default_fence import AnyDriver, Fencing, Given
 from coord.client.recipes.fenced_steps import Write
 from coord.client.recipes.outages import PAUSE_S, read_with_retry
 from coord.client.recipes.queue.head import read_head
 from coord.client.recipes.queue.memory import Ask, QueueState
 from coord.client.recipes.queue.offer import CANDIDATES_MAX, first_of, position_in
-from coord.client.responses import TxnResponse
 from coord.client.steps import Pause, Steps, ask_once, call
-from coord.client.txn import Compare, Operation, copy_parts, mod_revision, value_bytes
+from coord.client.txn import mod_revision
 from coord.client.work_keys.queue_keys import (
-    ERROR_BYTES_MAX,
-    Record,
-    checked_delay,
     delete_with_record,
-    is_unused,
-    put_with_record,
 )
 from coord.errors import (
-    AnswerGone,
     ConnectionFailed,
     DeadlineExceeded,
-    FenceLost,
     InvalidArgument,
     OutcomeUnknown,
     ResourceExhausted,
@@ -39,81 +30,7 @@ from coord.errors import (
 )
 from coord.types import KeyValue
 
-_PADDED_FROM_BYTES: Final = 2048
 _BACKOFF_S_MAX: Final = 0.1
-
-
-def put(
-    driver: AnyDriver,
-    state: QueueState,
-    prefix: bytes,
-    value: bytes,
-    delay: float,
-    when: Sequence[Compare],
-    then: Sequence[Operation],
-    fence: Given,
-) -> Steps[bool]:
-    """Check the arguments of `Queue.put`, and return its steps. Call this in the context of the program's call."""
-    when, then = copy_parts(when, then)
-    # Producers get no allowance beyond a quota. It is there for the workers that empty the queue.
-    fencing = Fencing(driver, fence, as_compare=True)
-    return _put(state, prefix, value_bytes(value), checked_delay(delay), when, then, fencing)
-
-
-def _put(
-    state: QueueState,
-    prefix: bytes,
-    value: bytes,
-    delay_s: float,
-    when: list[Compare],
-    then: list[Operation],
-    fencing: Fencing,
-) -> Steps[bool]:
-    """Put an item under an unused id, and run `then` with it. If `when` does not hold, do neither, and return False."""
-    yield from state.declare(prefix, ask_once)
-    ids = state.new_ids()
-    record = None
-    if delay_s:
-        record = Record(next(ids).decode(), delay_s=delay_s)
-        ids = state.delayed_ids((yield from state.now_s(prefix, ask_once)), delay_s)
-    while True:
-        item_id = next(ids)
-        writes = put_with_record(prefix, item_id, value, record) if record else [op.put(prefix + item_id, value)]
-        unused = is_unused(prefix, item_id)
-        orelse = _padding(prefix + item_id, value)
-        if when:
-            orelse.append(op.txn(when=unused))  # tells a false `when` from an id that is taken
-        fences = fencing.fences
-        request = requests.txn(unused + when, writes + then, orelse)
-        try:
-            # Let the node refuse a transaction that has no room to compare its fences. The usual way out, a guard,
-            # would give the put the allowance beyond a quota.
-            answer = yield from ask_once(requests.fenced(request, fences, may_guard=not (when or then)))
-        except FenceLost as error:
-            if not fencing.is_outlived(error):
-                raise
-            fencing.retry()
-        except AnswerGone as error:
-            # S18: the cluster has kept only whether the transaction succeeded. If it did not, nothing was written.
-            if error.details[1]:
-                if fences is not None:
-                    fences.note_acknowledged()
-                return True
-            fencing.retry()
-        else:
-            if answer.succeeded or (when and cast("TxnResponse", answer.responses[-1]).succeeded):
-                return answer.succeeded
-            fencing.renew()
-
-
-def _padding(key: bytes, value: bytes) -> list[Operation]:
-    """Return no-op operations that make the put of a large item as big as any later request that moves that item.
-
-    An item that would be too large for a worker to claim or retry is then rejected when it is put.
-    """
-    if len(value) < _PADDED_FROM_BYTES:
-        return []
-    return [op.txn(when=[txn.value(key) == bytes(2 * ERROR_BYTES_MAX + 6 * len(key) + 400)])]
 
 
 @define(eq=False)
