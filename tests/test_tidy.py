@@ -66,7 +66,7 @@ NODE_LAYERS = (
     {"election"},
     {"snapshots"},
     {"writes"},
-    {"clients", "locks", "authors"},
+    {"clients", "locks", "deals", "authors"},
     {"reads"},
     {"storage"},
     {"peers", "watches", "leases"},

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import socket
 import threading
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from typing import Any
 
@@ -65,7 +65,17 @@ class Listener:
             except ConnectionClosed, OSError:
                 return
 
-        session = Session(self.node, send, connection.close)
+        def later(seconds: float, call: Callable[[], None]) -> None:
+            def locked() -> None:
+                with self.lock:
+                    call()
+
+            timer = threading.Timer(seconds, locked)
+            timers.append(timer)
+            timer.start()
+
+        timers: list[threading.Timer] = []
+        session = Session(self.node, send, connection.close, later)
         try:
             with self.lock:
                 session.open()
@@ -75,7 +85,10 @@ class Listener:
         except ConnectionClosed, OSError:
             return
         finally:
-            session.close()
+            with self.lock:
+                session.close()
+            for timer in timers:
+                timer.cancel()
 
     def put(self, key: bytes, value: bytes) -> Any:
         with self.lock:

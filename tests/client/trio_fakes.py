@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
+from functools import partial
 from random import Random
 from typing import Any
 
@@ -51,7 +52,12 @@ class Network:
         return wire.client
 
     async def serve(self, node: FakeNode, wire: MemoryWire) -> None:
-        session = Session(node, wire.server.send, wire.server.abort)
+        async def after(seconds: float, call: Callable[[], None]) -> None:
+            await trio.sleep(seconds)
+            call()
+
+        later = partial(self.nursery.start_soon, after)
+        session = Session(node, wire.server.send, wire.server.abort, later, trio.current_time)
         session.open()
         try:
             while True:

@@ -7,7 +7,7 @@ to run steps, so a recipe is written once, and can be tested without a client.
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Generator, Sequence
+from collections.abc import Generator, Sequence
 from typing import Any, Final, NamedTuple
 
 from attrs import define, frozen
@@ -51,9 +51,6 @@ class AwaitChange:
     timeout_s: float = math.inf
     or_else: AwaitChange | None = None
     """A second change that ends the wait too. It costs a second watch."""
-    lasting_s: float = 0.0
-    """If this is not 0, a new key ends the wait only once it has existed for so long. A key that is deleted sooner has
-    changed nothing, so the wait goes on without a request."""
 
 
 @frozen
@@ -61,13 +58,6 @@ class Pause:
     """A step that makes a recipe sleep for `seconds`, usually before it retries a request."""
 
     seconds: float
-
-
-class AwaitWake:
-    """A step that makes a recipe sleep until another recipe of the same client calls `wake`."""
-
-    wake: Callable[[], object] = bool
-    """The runner sets this function when the sleep begins. A call before or after the sleep does nothing."""
 
 
 @define
@@ -80,7 +70,7 @@ class Reply[Answer]:
     (S20)."""
 
 
-type Steps[Outcome] = Generator[CallCluster | CallAll | AwaitChange | AwaitWake | Pause, Any, Outcome]
+type Steps[Outcome] = Generator[CallCluster | CallAll | AwaitChange | Pause, Any, Outcome]
 
 
 def call[Answer](request: Request[Answer], timeout: float | None = None) -> Steps[Reply[Answer]]:

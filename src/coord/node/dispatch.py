@@ -27,6 +27,7 @@ from coord.node.core.ports import Sink
 from coord.node.core.request import Request, Serve, size_of
 from coord.node.core.sink import ClientSink
 from coord.node.core.slow_requests import LATE_S
+from coord.node.deals.waits import DealWaits
 from coord.node.leases.lessor import Lessor
 from coord.node.leases.lookahead import Lookahead
 from coord.node.locks.lists import holder_for
@@ -99,6 +100,7 @@ class Dispatcher(Part):
     audit: Audit
     lookahead: Lookahead
     locks: LockWaits
+    deals: DealWaits
     _handlers: dict[int, _Handler] = field(init=False)
 
     def __attrs_post_init__(self) -> None:
@@ -115,6 +117,7 @@ class Dispatcher(Part):
             Method.WATCH_CANCEL: self._watch_cancel,
             Method.WATCH_PROGRESS: self._watch_progress,
             Method.LOCK_WAIT: self._lock_wait,
+            Method.DEAL: self.deals.add,
             Method.CANCEL: self._cancel,
             Method.STATUS: self._status,
             Method.MEMBER_LIST: self._member_list,
@@ -415,7 +418,7 @@ class Dispatcher(Part):
     def _cancel(self, request: Request) -> None:
         # A cancel has no reply. A write cannot be cancelled, and is answered as usual.
         if request.arguments and type(request_id := request.arguments[0]) is int:
-            for owner in (self.reader, self.locks, self.leader_proxy):
+            for owner in (self.reader, self.locks, self.deals, self.leader_proxy):
                 owner.cancel(request.sink, request_id)
 
     def _change(self, request: Request) -> None:

@@ -34,6 +34,8 @@ def steps(node: Node) -> Sequence[Step]:
         (applier.queue, applier.turn),
         (True, node.reader.turn),
         (node.locks.due, node.locks.turn),
+        (node.dealer.tables.due, node.dealer.turn),
+        (node.deals.ending, node.deals.turn),
         (node.watches.inbox, node.watches.turn),
         to_clients,
         (False, node.installation.turn),
@@ -79,7 +81,7 @@ def is_idle(node: Node) -> bool:
     """Return True if no work is waiting for a tick or a deadline, so that the node may sleep through ticks."""
     if node.limiter.backlog or node.applier.queue:
         return False
-    return node.consensus.is_idle and node.reader.is_idle and is_steady(node)
+    return node.consensus.is_idle and node.reader.is_idle and node.dealer.is_idle and is_steady(node)
 
 
 def may_apply_later(node: Node) -> bool:

@@ -99,7 +99,7 @@ def _changing(driver: BlockingDriver) -> Iterator[None]:
     # Reset the state that the client's work queues share, because it belongs to the previous cluster. Do so in place,
     # because each existing queue object holds a reference to it.
     state = state_of(driver, driver.clock, driver.rotation.random, "")
-    QueueState.__init__(state, state.clock, state.random, state.unix_time, driver.credentials.user)
+    QueueState.__init__(state, state.clock, state.random, state.unix_time, state.hint, driver.credentials.user)
 
 
 def pause_views(driver: BlockingDriver) -> None:

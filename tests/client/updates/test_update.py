@@ -60,7 +60,7 @@ async def test_waiting_updates_share_a_read_when_change_raises(node, network, cl
         made = requests_of(client)
         outcomes = await gather(*[partial(client.update, "n", decline)] * 50)
         assert {type(one) for one in outcomes} == {LookupError}
-        assert made == ["range"] * 2
+        assert made == ["deal" if has_lost_a_race else "range"] * 2
         assert is_tidy(client)
 
 
@@ -176,12 +176,12 @@ def test_a_turn_that_is_never_ended_leaves_the_table():
 
 
 @scenario(2)
-async def test_after_a_lost_race_the_winner_reads_before_its_next_write(node, network, client, other):
+async def test_after_a_lost_race_the_winner_asks_for_a_turn_before_its_next_write(node, network, client, other):
     before_write(client, 1, partial(other.put, "n", b"5"))
     await client.update("n", add_one)
     made = requests_of(client)
     await gather(*[partial(client.update, "n", add_one)] * 3)
-    assert made == ["range", "txn"] * 3
+    assert made == ["deal", "txn"] * 3
 
 
 @scenario()

@@ -42,7 +42,7 @@ async def test_a_change_of_a_key_that_is_only_read_repeats_the_call_without_anot
     before_write(client, 1, partial(other.put, "source", b"late"))
     made = requests_of(client)
     await client.update_together(["source", "copy"], lambda values: [values[0], values[0] or b"early"])
-    assert (made, (await client.get("copy")).value) == (["txn"] * 3, b"late")
+    assert (made, (await client.get("copy")).value) == (["txn", "txn", "deal", "txn"], b"late")
 
 
 @once(2)
@@ -52,7 +52,7 @@ async def test_under_a_fence_a_failed_write_still_reads_the_keys_if_they_are_few
         before_write(client, 1, partial(other.put, "a", b"5"))
         made = requests_of(client)
         await client.update_together(["a", "b"], add_to_all)
-        assert made == ["txn"] * 3
+        assert made == ["txn", "txn", "deal", "txn"]
 
 
 @once()
@@ -93,7 +93,7 @@ async def test_a_call_that_gets_its_turn_too_late_for_a_write_frees_it_and_fails
         return is_tidy(client)
 
     # Each of these calls has the turn at `b` for 0.2 s.
-    outcomes = await gather(late, look, *[partial(client.update_together, ["b"], add_to_all)] * 7)
+    outcomes = await gather(late, look, *[partial(client.update_together, ["b", "z"], add_to_all)] * 7)
     assert outcomes[:2] == [pytest.approx(1.71, abs=0.01), True]
     assert await client.get("a") is None
 
@@ -157,7 +157,7 @@ async def test_a_call_that_waits_at_a_busy_key_holds_up_its_other_keys_only_for_
         return trio.current_time() - began
 
     began = trio.current_time()
-    busy = [partial(arrive, 0, ["a"])] * 15
+    busy = [partial(arrive, 0, ["a", "z"])] * 15
     *_, both, other = await gather(*busy, partial(arrive, 0.01, ["a", "b"]), partial(arrive, 0.02, ["b"]))
     assert (both, other) == pytest.approx((3.2, 1.21), abs=0.01)
     pace = Updates.of(client._driver).lines.idle[b"b"].pace
@@ -166,13 +166,13 @@ async def test_a_call_that_waits_at_a_busy_key_holds_up_its_other_keys_only_for_
 
 
 @once(2)
-async def test_a_lost_race_makes_the_client_pace_itself_at_the_keys_that_it_wrote(node, network, client, other):
+async def test_a_lost_race_makes_the_client_pace_itself_at_the_keys_on_which_it_lost(node, network, client, other):
     before_write(client, 1, partial(other.put, "a", b"5"))
     await client.update_together(["a", "b"], lambda values: [add_one(values[0]), None])
-    for key, always_reads in (("a", True), ("b", False)):
+    for key, asks_for_turns in (("a", True), ("b", False)):
         made = requests_of(client)
         await gather(*[partial(client.update, key, add_one)] * 3)
-        assert (made.count("range") == 3) == always_reads
+        assert (made.count("deal") == 3) == asks_for_turns
 
 
 @once(2)

@@ -17,11 +17,11 @@ from coord.client.recipes.runner import run
 from coord.client.steps import Reply, call
 from coord.client.work_keys.job_status import status_of_all
 from coord.client.work_keys.queue_counts import QueueCounts, counts_at
-from coord.client.work_keys.queue_keys import delayed_id, timed_id
 from coord.errors import DeadlineExceeded, LockLost, PermissionDenied
 from coord.mvcc.index.key_index import KeyIndex
 from coord.observe.metrics import Metrics
 from coord.protocol.ops import Method
+from coord.protocol.queue_layout import delayed_id, timed_id
 from coord.server.monitoring import catalog_gauges, metrics
 from simulators.nodes.scenarios.safety import play
 from tests.simulation.recipes.test_jobs import succeed

@@ -12,11 +12,10 @@ from attrs import evolve
 
 from coord import QueueCounts, create_revision, op
 from coord.client.driver import Driver
-from coord.client.recipes.queue.offer import CANDIDATES_MAX
-from coord.client.work_keys.queue_keys import due_time_s
 from coord.codec import encode
-from coord.errors import FenceLost, InvalidArgument, LockLost, LockUnreachable, OutcomeUnknown, no_space, too_many_ops
+from coord.errors import FenceLost, InvalidArgument, LockLost, LockUnreachable, OutcomeUnknown, no_leader, no_space
 from coord.protocol.ops import Op
+from coord.protocol.queue_layout import due_time_s
 from simulators.nodes.scenarios.safety import play
 from tests.simulation.recipes.test_jobs import on_a_node
 from tests.uninterrupted import uninterrupted
@@ -344,7 +343,7 @@ async def test_other_keys_below_its_name_are_neither_counted_nor_read(client, se
         traffic.answer_bytes = 0
         assert [(await done(queue, session))[0] for _ in range(3)] == [b"a", b"e", b"1"]
         costs.append(traffic.answer_bytes)
-    assert costs[1] < 1.1 * costs[0]
+    assert max(costs) < 300
 
 
 @pytest.mark.parametrize(
@@ -407,15 +406,14 @@ async def test_busy_workers_keep_the_order_and_waste_few_writes(client, session,
     async with trio.open_nursery() as workers:
         for _ in range(5):
             workers.start_soon(work)
-    assert [fences[one] for one in sorted(fences)] == list(range(50))
-    assert traffic.writes < 2.4 * 50
+    assert all(abs(fences[fence] - place) < 5 for place, fence in enumerate(sorted(fences))), "only neighbours swap"
+    assert traffic.writes == 2 * 50
 
 
 @on_a_node
 async def test_a_take_without_an_answer_takes_one_item(client, session, monkeypatch):
     queue = await filled(client, b"a", b"b")
     call = Driver.call
-    queue._state.candidates.note_answer(b"q/", 1, None)
 
     async def lose_answer(driver, is_write, code, *rest, **options):
         answer = await call(driver, is_write, code, *rest, **options)
@@ -430,7 +428,7 @@ async def test_a_take_without_an_answer_takes_one_item(client, session, monkeypa
 
 @on_a_node
 async def test_a_take_without_an_answer_adopts_no_other_claim_of_its_session(client, session, monkeypatch):
-    queue = await filled(client, b"a", b"b")
+    queue = await filled(client, b"a")
     call = Driver.call
 
     async def hold(task_status):
@@ -442,6 +440,7 @@ async def test_a_take_without_an_answer_adopts_no_other_claim_of_its_session(cli
         if is_write and code == Op.TXN:
             monkeypatch.setattr(Driver, "call", call)
             assert await nursery.start(hold) == b"a"
+            await queue.put(b"b")
             raise OutcomeUnknown("no answer")
         return await call(driver, is_write, code, *rest, **options)
 
@@ -451,14 +450,11 @@ async def test_a_take_without_an_answer_adopts_no_other_claim_of_its_session(cli
         nursery.cancel_scope.cancel()
 
 
-def test_a_get_whose_answer_is_lost_learns_from_the_retry_which_item_it_took(monkeypatch):
-    """S18: the last item of the longest offer has the largest answer, which the cluster must have recorded whole."""
-
+def test_a_get_whose_answer_is_lost_learns_from_the_retry_that_it_took_its_item(monkeypatch):
     async def scenario(cluster):
         member = await cluster.leader()
         async with cluster.client("rival") as rival, cluster.client("worker") as worker:
-            queue = await filled(worker, *(b"%d" % number for number in range(CANDIDATES_MAX + 1)))
-            queue._state.candidates.note_answer(b"q/", CANDIDATES_MAX, None)
+            queue = await filled(worker, b"a" * 20_000, b"b")
             call = Driver.call
 
             async def lose_answer():
@@ -467,20 +463,18 @@ def test_a_get_whose_answer_is_lost_learns_from_the_retry_which_item_it_took(mon
                 cluster.reset(member, "worker")
                 cluster.heal()
 
-            async def overtaken(driver, is_write, *rest, **options):
+            async def unanswered(driver, is_write, *rest, **options):
                 if is_write:
                     monkeypatch.setattr(Driver, "call", call)
-                    for _ in range(CANDIDATES_MAX - 1):
-                        await rival.queue("q").get()
                     cluster.slow(member, "worker", 5)
                     nursery.start_soon(lose_answer)
                 return await call(driver, is_write, *rest, **options)
 
-            monkeypatch.setattr(Driver, "call", overtaken)
+            monkeypatch.setattr(Driver, "call", unanswered)
             async with trio.open_nursery() as nursery:
-                assert int(await queue.get()) == CANDIDATES_MAX - 1
+                assert await queue.get() == b"a" * 20_000
             assert worker.counters.retries
-            assert int(await queue.get()) == CANDIDATES_MAX
+            assert await queue.get() == b"b"
 
     play(scenario, size=1)
 
@@ -489,8 +483,7 @@ def test_a_get_whose_answer_is_lost_learns_from_the_retry_which_item_it_took(mon
 async def test_a_take_that_is_refused_is_tried_again(client, session, monkeypatch):
     queue = await filled(client, b"a", b"b")
     call = Driver.call
-    refusals = [no_space(), too_many_ops()]
-    queue._state.candidates.note_answer(b"q/", 1, None)
+    refusals = [no_space(), no_leader()]
 
     async def refuse(driver, is_write, *rest, **options):
         if is_write and refusals:
@@ -606,7 +599,6 @@ async def test_a_copy_keeps_order_attempts_and_delays_and_owns_nothing(client, s
         exported = (await client.range_response("q/", prefix=True)).kvs
     await client.delete("q/", prefix=True)
     await copy(client, exported)
-    await client.put("q/waiting/worker-1-1", b"")
     found = [await done(queue, session, wait=60) for _ in range(22)]
     assert found == [(b"held", 3), *((one, 1) for one in values), (b"delayed", 2)]
     assert await keys(client) == []

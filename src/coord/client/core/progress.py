@@ -27,8 +27,13 @@ _FAILURES_MAX: Final = 3
 
 Otherwise a call that is always refused, or whose connection always breaks halfway, would never end."""
 _SMALL_CALLS: Final = (
-    Op.LEASE_REVOKE, Method.LEASE_KEEP_ALIVE, Method.LOCK_WAIT, Method.WATCH_CREATE, Method.WATCH_PROGRESS
-)  # fmt: skip
+    Op.LEASE_REVOKE,
+    Method.LEASE_KEEP_ALIVE,
+    Method.LOCK_WAIT,
+    Method.DEAL,
+    Method.WATCH_CREATE,
+    Method.WATCH_PROGRESS,
+)
 _PREV_KV_PLACES: Final[dict[int, int]] = {Op.PUT: 3, Op.DELETE_RANGE: 2}
 
 

@@ -19,11 +19,10 @@ from coord.client.core.watch_state import WatchState
 from coord.client.driver import Driver
 from coord.client.recipes.outages import PAUSE_S, LimitWait
 from coord.client.requests import Request
-from coord.client.steps import RETRY_S, AwaitChange, AwaitWake, CallAll, CallCluster, Pause, Reply, Steps, StepsTimeout
+from coord.client.steps import RETRY_S, AwaitChange, CallAll, CallCluster, Pause, Reply, Steps, StepsTimeout
 from coord.client.steps import call as call_step
 from coord.errors import ApiError, ConnectionFailed, CoordError, ResourceExhausted
 from coord.loops.loop import Event
-from coord.types import EventType
 
 REFUSED_S: Final = 1.2
 """A single try fails after this many seconds if connecting has failed for every endpoint. The delay gives a restarting
@@ -129,16 +128,12 @@ async def _telling_if_queued(sending: Awaitable[Call], wait: LockWait, tell: Cal
 
 
 async def _wait(
-    driver: Driver, step: AwaitChange | AwaitWake | Pause, paused_s: float, before: Callable[[], object] | None = None
+    driver: Driver, step: AwaitChange | Pause, paused_s: float, before: Callable[[], object] | None = None
 ) -> None:
     if before is not None:
         before()
     if isinstance(step, Pause):
         await driver.loop.sleep(max(step.seconds - paused_s, 0.0))
-    elif isinstance(step, AwaitWake):
-        woken = driver.loop.event()
-        step.wake = woken.set
-        await woken.wait()
     elif step.timeout_s == math.inf:
         await _await_change(driver, step)
     else:
@@ -200,29 +195,8 @@ async def _watch_once(driver: Driver, step: AwaitChange) -> None:
             # connection or fails, so that the recipe reads the current state again.
             if not subscription.batches and subscription.error is None:
                 await driver.wait_update(subscription)
-            if step.lasting_s:
-                await _skip_brief_keys(driver, subscription, step.lasting_s)
         finally:
             driver.unsubscribe(subscription)
-
-
-async def _skip_brief_keys(driver: Driver, subscription: Subscription, lasting_s: float) -> None:
-    """Consume a watch's events for as long as they only create keys that are deleted again within `lasting_s`."""
-    created: set[bytes] = set()
-    while subscription.batches and subscription.connection is not None and subscription.error is None:
-        older = set(created)
-        while subscription.batches:
-            for event in subscription.batches.popleft().events:
-                if event.kv.version == 1:
-                    created.add(event.kv.key)
-                elif event.type is EventType.DELETE and event.kv.key in created:
-                    created.remove(event.kv.key)
-                else:
-                    return
-        subscription.buffered_bytes = 0
-        if older & created:
-            return
-        await (driver.loop.sleep(lasting_s) if created else driver.wait_update(subscription))
 
 
 def all_refuse(core: ClientCore) -> bool:

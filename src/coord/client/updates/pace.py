@@ -2,7 +2,8 @@
 
 A compare-and-set succeeds only if nobody writes between its read and its write. A client that is far away, or whose
 `change` is slow, therefore needs a moment in which *all* busy clients are quiet. Random pauses hardly ever give it one,
-and it cannot ask for one, because a failed compare leaves no trace that others could see.
+and it cannot ask for one, because a failed compare leaves no trace that others could see. The leader's turns help only
+the clients that ask for them, which those of release 2.0 do not, and neither does an `increment`.
 
 So busy clients synchronize their pauses through the one thing that they all see, the revision. They rest when it passes
 a multiple of a power of two, and they choose the smallest power whose multiples are at least `BUSY_S` apart. Clients
@@ -71,8 +72,12 @@ class Pace:
         self._changed_at = now
 
     def is_contended(self, now: float) -> bool:
-        """Return whether one of this client's compare-and-sets on the key has recently lost to another writer."""
+        """Return whether this client has recently lost a race for the key, or has met a rival at the leader."""
         return now - self._lost_at < 2 * BUSY_S
+
+    def note_rival(self, now: float) -> None:
+        """Record that another client competes for the key."""
+        self._lost_at = now
 
     def note_write(self, revision: int, tries: int, took_s: float, now: float) -> None:
         """Record a call that succeeded at `revision`, and start a pause for other clients' sake if one is due."""

@@ -14,7 +14,9 @@ from coord.client.admin import history
 from coord.client.requests import RangeOptions
 from coord.client.responses import RangeResponse, ranges_of
 from coord.client.steps import Steps, ask_once
-from coord.client.work_keys.queue_keys import (
+from coord.client.work_keys.queue_keys import get_oldest, oldest_of, returned_of
+from coord.errors import Compacted, PermissionDenied
+from coord.protocol.queue_layout import (
     DELAY_S_MAX,
     DELAYED,
     END,
@@ -26,15 +28,11 @@ from coord.client.work_keys.queue_keys import (
     delayed_id,
     due_time_s,
     gap_for,
-    get_oldest,
     id_of,
     is_item,
-    oldest_of,
     put_time_s,
-    returned_of,
     timed_id,
 )
-from coord.errors import Compacted, PermissionDenied
 from coord.types import KeyValue, prefix_end
 
 _FIRST_KEYS: Final = 100

@@ -157,10 +157,7 @@ class WatchBroadcaster(Part):
             raise errors.ResourceExhausted(f"too many watches on one connection: the limit is {WATCHES_PER_CONNECTION}")
         if not watches:
             watch.watch_set.user = watch.sink.login.name
-        user = watch.watch_set.user
-        auth = self.machine.auth
-        if auth.is_enabled and user in auth.limits and 0 < auth.limits[user].watches <= self.by_user[user]:
-            raise self.refusal(watch.sink, user, "watches")
+        self.check_limit(watch.sink, watch.watch_set.user)
         start = watch.next_revision
         if start < 0:
             raise errors.compacted(max(self.machine.compact_revision, 0))
@@ -185,6 +182,20 @@ class WatchBroadcaster(Part):
             self._make_synced(watch)
         self.wake()
         return watch.next_revision
+
+    def check_limit(self, sink: Sink, user: str) -> None:
+        """Raise `ApiError` if a user may have no further watch."""
+        auth = self.machine.auth
+        if auth.is_enabled and user in auth.limits and 0 < auth.limits[user].watches <= self.by_user[user]:
+            raise self.refusal(sink, user, "watches")
+
+    def count(self, sink: Sink, user: str, change: int) -> None:
+        """Change the number of watches of a connection and of its user. A wait for a queue counts as a watch too."""
+        if isinstance(sink, ClientSink):
+            sink.activity.watches += change
+        self.by_user[user] += change
+        if not self.by_user[user]:
+            del self.by_user[user]
 
     def cancel(self, sink: Sink, watch_id: int) -> bool:
         """Remove a watch; False if there is none."""
@@ -468,11 +479,7 @@ class WatchBroadcaster(Part):
 
     def _count(self, watch_set: WatchSet, change: int) -> None:
         self.watch_count += change
-        if isinstance(watch_set.sink, ClientSink):
-            watch_set.sink.activity.watches += change
-        self.by_user[watch_set.user] += change
-        if not self.by_user[watch_set.user]:
-            del self.by_user[watch_set.user]
+        self.count(watch_set.sink, watch_set.user, change)
 
     def _remove(self, watch: Watch) -> None:
         del watch.watch_set.watches[watch.id]

@@ -24,11 +24,11 @@ from coord.client.work_keys import catalog, records
 from coord.client.work_keys.catalog import Entry
 from coord.client.work_keys.job_status import JobStatus, status_or_error
 from coord.client.work_keys.queue_counts import QueueCounts, counts_at
-from coord.client.work_keys.queue_keys import DELAY_S_MAX, delayed_id
 from coord.errors import ApiError
 from coord.node.node import Node
 from coord.observe.metrics import Metrics
 from coord.protocol.intervals import prefix_interval
+from coord.protocol.queue_layout import DELAY_S_MAX, delayed_id
 from coord.server.own_requests import reply_of_own_node
 from coord.types import Revision
 

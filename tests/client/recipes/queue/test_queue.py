@@ -46,7 +46,7 @@ def test_waiting_consumers_get_new_items_in_order() -> None:
             for number in range(5):
                 nursery.start_soon(take, number)
                 await run_until_idle()
-            assert watches(node) == 1, "the tasks of one program ask one at a time"
+            assert len(node.tables.callers) == 1, "the tasks of one program ask one at a time"
             for number in range(5):
                 await opened[1].queue("jobs").put(b"%d" % number)
                 await run_until_idle()

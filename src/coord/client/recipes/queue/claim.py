@@ -1,16 +1,14 @@
 """The protocol of `Queue.claim`: a worker holds an item, which returns to the queue unless the work succeeds.
 
-While items are available, one write takes an item and one write ends the claim. Idle clients wait in a line, each with
-a key under `name/waiting/`. The first one watches the queue, and every other one watches the key ahead of it. So a new
-item wakes only two clients, however many there are. The steps are generators that do no I/O themselves.
+The leader tells each worker which item to try (`deal.py`). One write takes that item, and one write ends the claim. The
+steps are generators that do no I/O themselves.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
-from functools import partial
-from itertools import chain, takewhile
+from itertools import chain
 from traceback import format_exception_only
 from typing import ClassVar, Final, cast
 
@@ -18,34 +16,18 @@ from attrs import define, evolve, field
 
 from coord.client import op, requests
 from coord.client.core.retry import is_at_limit, is_outage
+from coord.client.hand import Hand
 from coord.client.recipes.lease.deadline import LeaseDeadline, call_with_lease
 from coord.client.recipes.lease.keys import remove_key
 from coord.client.recipes.outages import PAUSE_S, WAIT_LOG, report_wait
-from coord.client.recipes.queue.head import Head, Stored, read_head
+from coord.client.recipes.queue.deal import Stored, next_item
 from coord.client.recipes.queue.memory import Ask, QueueState, Suspect
-from coord.client.recipes.queue.offer import first_of, position_in
-from coord.client.recipes.queue.shared_search import SharedSearch, search_of
 from coord.client.recipes.work import TimeLimitExceeded, Work
-from coord.client.requests import RangeOptions, Request
+from coord.client.requests import Request
 from coord.client.responses import TxnResponse
-from coord.client.steps import AwaitChange, Pause, Reply, Steps, ask_once
+from coord.client.steps import Pause, Reply, Steps, ask_once
 from coord.client.txn import Compare, Operation, create_revision, integer, lease_of, mod_revision
-from coord.client.work_keys.queue_keys import (
-    ERROR_BYTES_MAX,
-    HELD_ITEM,
-    HELD_OWNER,
-    HELD_RECORD,
-    RECORDS,
-    SET_ASIDE,
-    STOPS_MAX,
-    WAITING,
-    Record,
-    checked_delay,
-    delete_with_record,
-    id_of,
-    is_unused,
-    put_with_record,
-)
+from coord.client.work_keys.queue_keys import checked_delay, delete_with_record, is_unused, put_with_record
 from coord.errors import (
     AnswerGone,
     ApiError,
@@ -57,9 +39,21 @@ from coord.errors import (
     NotFound,
     OutcomeUnknown,
     QuotaExceeded,
+    Unavailable,
 )
 from coord.protocol.locks import LockKind
-from coord.types import KeyValue, SortOrder, SortTarget
+from coord.protocol.queue_layout import (
+    ERROR_BYTES_MAX,
+    HELD_ITEM,
+    HELD_OWNER,
+    HELD_RECORD,
+    RECORDS,
+    SET_ASIDE,
+    STOPS_MAX,
+    Record,
+    id_of,
+)
+from coord.types import KeyValue
 
 ATTEMPTS: Final = 5
 RETRY_DELAYS_S: Final = (0, 5, 20, 60, 180, 600)
@@ -85,32 +79,25 @@ _FULL_S: Final = 1.0
 _REST_S: Final = 5.0
 _POLL_S_MIN: Final = 0.01
 _POLL_S_MAX: Final = 0.5
-_OFFER_BYTES_MAX: Final = 32 * 1024
-_OFFER_GROWTH_BYTES_MAX: Final = 4096
-"""The transaction that takes an item may add at most this many bytes to the store, because a full store rejects larger
-writes."""
 _CLEAN_EXITS: Final = (None, 0, 130, 143)
 """`SystemExit` codes that mean that the worker was stopped, not that its work failed. Programs exit with 130 and 143
 after SIGINT and SIGTERM."""
 _STOPS: Final = frozenset({"KeyboardInterrupt", "GeneratorExit", "Cancelled", "CancelledError", "GreenletExit"})
 """The exceptions that mean that the work was interrupted, not that it failed. They are matched by class name, because
 the worker may not have imported Trio, asyncio or gevent."""
-_NEWEST: Final[RangeOptions] = {"limit": 1, "sort_target": SortTarget.CREATE, "sort_order": SortOrder.DESCEND}
+_NO_KEY: Final = HELD_OWNER + b"of-"
 
 
 @define(eq=False)
 class Consumer(Work):
     """One claim on a queue: a contender that waits for an item, holds it, and records how the work ended.
 
-    Its `key` is only its place in the line of idle workers. Its fence is on the owner key of the item that it holds.
+    Its `key` is never stored, and only names the claim within its session. Its fence is on the owner key of its item.
     """
 
     taken: ClassVar[type[LockTimeout]] = LockTimeout
     asks_after_wait: ClassVar[bool] = True
     state: QueueState = field(kw_only=True)
-    token: bytes = field(kw_only=True)
-    """A random value that distinguishes this worker from others that take queue items under the same session, and so
-    have the same lease id."""
     attempts: int = field(kw_only=True)
     retry_delays_s: tuple[float, ...] = field(kw_only=True)
     attempt: int = field(default=0, init=False)
@@ -121,12 +108,11 @@ class Consumer(Work):
     """Returns the tail of the standard error of the command that processes the item, to be stored with a failure."""
     _item: Stored | None = field(default=None, init=False)
     """The item that this claim holds, as it was read before it was taken; None until then."""
-    _offered: list[Stored] = field(factory=list, init=False)
-    """The candidate items of the last transaction that tried to claim one, for as long as its outcome is unknown. This
-    worker may hold any one of them."""
+    _tried: Stored | None = field(default=None, init=False)
+    """The item of the last transaction that tried to claim one, for as long as its outcome is unknown."""
+    _hand: Hand = field(init=False)
     _error: str = field(default="", init=False)
     _has_overrun: bool = field(default=False, init=False)
-    _is_in_line: bool = field(default=False, init=False)
     _is_ending: bool = field(default=False, init=False)
     _has_ended: bool = field(default=False, init=False)
     _suspect: Suspect | None = field(default=None, init=False)
@@ -136,25 +122,26 @@ class Consumer(Work):
     must still be able to drain the queue."""
 
     def __attrs_post_init__(self) -> None:
-        self.key = self.prefix + WAITING + self._worker
+        self._hand = self.state.new_hand()
+        self.key = self.prefix + _NO_KEY + self._worker
 
     @property
     def _worker(self) -> bytes:
-        return b"%x-%s" % (self.lease_deadline.lease, self.token)
+        """The value of the owner key, which tells this claim from the others of its session."""
+        return b"%x-%x" % (self.lease_deadline.lease, self._hand.number)
 
     @property
     def owner_key(self) -> bytes:
         """The key whose create revision is this worker's fencing token.
 
-        That is the leased key that marks the worker as the owner of its item. Until it has an item, it is its key in
-        the line of idle workers.
+        That is the leased key that marks the worker as the owner of its item.
         """
         return self.key if self._item is None else self.prefix + self._item.owner
 
     @property
     def may_have_work(self) -> bool:
         """True if this worker holds an item, or has sent a transaction that may have claimed one."""
-        return self._item is not None or bool(self._offered)
+        return self._item is not None or self._tried is not None
 
     def enter(self, *, tries_once: bool = False) -> Steps[bool]:
         """Wait until an item has been claimed, and return True. With `tries_once`, return False if none is free.
@@ -163,29 +150,31 @@ class Consumer(Work):
         """
         self._tries_once = tries_once
         self.outage = None
-        if self._offered:
+        if self._tried is not None:
             yield from self._settle_take()
         if self.may_have_work:
             return True
         self._end_suspicion()
         yield from self.state.declare(self.prefix, self._ask)
-        search = search_of(self.state, self.prefix)
-        try:
-            while self._item is None:
-                if not (yield from self._await_suspect()):
-                    yield from self._confirm_cluster()
-                    return False
-                # Try to take an item before joining the line of idle workers, so that a dead worker in that line cannot
-                # delay a busy one.
-                head = yield from self._try_head(search)
-                if head.items or head.repairs:
-                    continue
-                if tries_once:
-                    return False
-                if not (yield from self._await_turn()):
-                    yield head.change
-        finally:
-            search.leave(self)
+        while self._item is None:
+            if not (yield from self._await_suspect()):
+                yield from self._confirm_cluster()
+                return False
+            # The leader skips items only in a single try. So a client that cannot take some has to poll.
+            skipped = self._skipped()
+            try:
+                item = yield from next_item(
+                    self.state, self._hand, self.prefix, self._ask, waits=not (tries_once or skipped), skipped=skipped
+                )
+            except Unavailable as error:
+                yield from self._after_error(error)
+                continue
+            if item is not None:
+                yield from self._try(item)
+            elif tries_once:
+                return False
+            else:
+                yield Pause(_POLL_S_MAX)
         return True
 
     def note_outcome(self, error: BaseException | None) -> None:
@@ -254,13 +243,14 @@ class Consumer(Work):
         self._has_ended = True
 
     def leave(self) -> Steps[object]:
-        """Leave the line of idle workers, and end the claim on the item, if there is one.
+        """Stop waiting, and end the claim on the item, if there is one.
 
         A success or failure that is not yet stored is written. Without either, the item is handed back to the queue.
         """
         self._is_ending = True
         self._end_suspicion()
-        if self._is_in_line or self._offered:
+        self._hand.give_back()
+        if self._tried is not None:
             yield from remove_key(self.key, self.lease_deadline.lease)
             yield from self._find_taken(ask_once)
         if self._item is not None and not self._has_ended:
@@ -288,32 +278,6 @@ class Consumer(Work):
         """Raise in an outage, which must not look like an empty queue even if this client would take no item anyway."""
         yield from self.send(requests.range_(self.key, {"count_only": True}, 0), tries_once=True)
 
-    # -- the line of idle workers
-
-    def _await_turn(self) -> Steps[bool]:
-        """Join the line of idle workers, and wait to be first in it. Return whether any waiting was needed."""
-        if not self._is_in_line:
-            self._is_in_line = True
-            yield from self.put(requests.txn([], [op.put(self.key, lease=self.lease_deadline.lease)], []), False)
-        has_waited = False
-        while own := (yield from self._ask(requests.range_(self.key, {}, 0))).kvs:
-            options: RangeOptions = {**_NEWEST, "max_create_revision": own[0].create_revision - 1}
-            ahead = yield from self._ask(requests.range_(self.prefix + WAITING, {**options, "prefix": True}, 0))
-            if not ahead.kvs:
-                return has_waited
-            if (other := ahead.kvs[0]).lease:
-                yield AwaitChange(other.key, ahead.header.revision + 1, only_deletes=True)
-                has_waited = True
-            else:
-                # S51: a worker's key without a lease was left by a tool that copies keys. It would never expire, so
-                # delete it.
-                yield from self._ask(requests.txn([lease_of(other.key) == 0], [op.delete(other.key)], []))
-        raise self.key_deleted()
-
-    def _leave_line(self) -> Steps[None]:
-        yield from self._ask(requests.delete_key(self.key, None))
-        self._is_in_line = False
-
     # -- suspects: items that may crash the worker that processes them
 
     def _is_suspect(self, item: Stored) -> bool:
@@ -336,7 +300,7 @@ class Consumer(Work):
         return suspect is not None and now < suspect.taken_at + _ALONE_S
 
     def _await_suspect(self) -> Steps[bool]:
-        """Wait, outside the line of idle workers, while this client must not take items from this queue.
+        """Wait while this client must not take items from this queue.
 
         That is while it works on an item that may crash it, or pauses after a failure under a full quota. With
         `tries_once`, return False instead of waiting.
@@ -345,16 +309,17 @@ class Consumer(Work):
         while self._must_stand_back():
             if self._tries_once:
                 return False
-            if self._is_in_line:
-                yield from self._leave_line()
             self.lease_deadline.check()
             yield Pause(pause_s)
             pause_s = min(2 * pause_s, _POLL_S_MAX)
         return True
 
-    def _may_take(self, item: Stored) -> bool:
-        is_second_suspect = self._is_suspect(item) and self._other_suspect() is not None
-        return not is_second_suspect and not self.state.immovable.has(item.kv.key, self.state.clock())
+    def _skipped(self) -> tuple[bytes, ...]:
+        """Return the keys of the items that this client cannot take for now."""
+        keys = self.state.immovable.all(self.state.clock())
+        if self.state.suspect is not None and (suspect := self._other_suspect()) is not None:
+            keys += suspect.passed
+        return tuple(sorted(key for key in keys if key.startswith(self.prefix))) if keys else ()
 
     def _end_suspicion(self) -> None:
         if self.state.suspect is self._suspect:
@@ -362,74 +327,43 @@ class Consumer(Work):
 
     # -- taking an item
 
-    def _try_head(self, search: SharedSearch) -> Steps[Head]:
-        """Find the first items of the queue, try to take one, and return what was found."""
-        read = partial(read_head, self.state, self.prefix, self._ask, may_take=self._may_take)
-        candidates = partial(self.state.candidates.count, self.prefix)
-        # A single try reads for itself, because the read of another claim may be waiting out an outage.
-        is_alone = self._tries_once or search.watcher is self
-        try:
-            head = yield from read(candidates()) if is_alone else search.find(self, read, candidates)
-            if head.repairs:
-                yield from self._ask(requests.txn([], head.repairs, []))
-            if head.items:
-                yield from self._take_first(head.items)
-        finally:
-            search.finish(self)
-        return head
-
-    def _take_first(self, items: list[Stored]) -> Steps[None]:
-        first = items[0]
-        if self._must_stand_back() or not self._may_take(first):
-            # Take nothing if things changed while the queue was being read. Another worker of this client may have
-            # taken an item that must be processed alone because it may crash the process, or paused this queue because
-            # its quota is full.
+    def _try(self, item: Stored) -> Steps[None]:
+        # Things may have changed during the wait. Another worker of this client may have taken an item that must be
+        # processed alone because it may crash the process, or paused this queue because its quota is full.
+        if self._must_stand_back():
+            self._hand.give_back()
+            return
+        if (is_suspect := self._is_suspect(item)) and (other := self._other_suspect()) is not None:
+            other.passed.add(item.kv.key)
             return
         self._is_full = self.state.full.has(self.prefix, self.state.clock())
-        if first.record.attempts >= self.attempts:
-            yield from self._set_aside(first, first.record)
+        if item.record.attempts >= self.attempts:
+            yield from self._set_aside(item, item.record)
             return
-        if self._is_suspect(first):
+        if is_suspect:
             self._suspect = self.state.suspect = Suspect(self.lease_deadline, self.state.clock())
-        offer = self._offer_of(items)
         try:
-            position = yield from self._take(offer)
-            self.state.candidates.note_answer(self.prefix, len(offer), position)
+            yield from self._take(item)
         except InvalidArgument as error:
-            if not self.state.candidates.shrinks_after(self.prefix, len(offer), error):
-                if error.kind != Kind.REQUEST_TOO_LARGE:
-                    raise
-                yield from self._set_aside(first, evolve(first.record, error=TOO_LARGE))
+            if error.kind != Kind.REQUEST_TOO_LARGE:
+                raise
+            yield from self._set_aside(item, evolve(item.record, error=TOO_LARGE))
         if self._item is None:
             self._end_suspicion()
 
-    def _offer_of(self, items: list[Stored]) -> list[Stored]:
-        """Choose the candidate items for one take transaction, which claims the first of them that is still free."""
-        error_bytes = ERROR_BYTES_MAX if any(one.has_record for one in items) else 0
-        count = min(
-            _OFFER_GROWTH_BYTES_MAX // (3 * len(self.prefix) + 240 + error_bytes),
-            _OFFER_BYTES_MAX // (1 + max(len(one.kv.value) for one in items)),
-        )
-        plain = takewhile(lambda one: one.record.attempts < self.attempts and not self._is_suspect(one), items[:count])
-        return list(plain) or items[:1]
-
-    def _take(self, offer: list[Stored]) -> Steps[int | None]:
-        """Claim the first free item of `offer` in one transaction, and return its index.
-
-        Return None if no item was free, or the request failed. After an unknown outcome, an item may be held
-        nevertheless.
-        """
-        self._offered = offer
+    def _take(self, item: Stored) -> Steps[None]:
+        """Claim the item if it is still free."""
+        self._tried = item
+        began_at = self.state.clock()
         try:
-            reply = yield from self._send_take(first_of([self._take_of(item) for item in offer]))
+            reply = yield from self._send_take(requests.txn(*self._take_of(item), []))
         except CoordError as error:
             yield from self._after_error(error)
-            return None
-        self._offered = []
-        self.outage = None
-        if (position := position_in(reply.answer)) is not None:
-            self._hold(offer[position], reply.answer.header.revision)
-        return position
+            return
+        self.state.take_s = self.state.clock() - began_at
+        self._tried = self.outage = None
+        if reply.answer.succeeded:
+            self._hold(item, reply.answer.header.revision)
 
     def _send_take(self, request: Request[TxnResponse]) -> Steps[Reply[TxnResponse]]:
         """Send the transaction that claims an item, and retry it only if a per-user limit rejected it.
@@ -451,7 +385,7 @@ class Consumer(Work):
         if isinstance(error, OutcomeUnknown | AnswerGone):
             yield from self._settle_take()
             return
-        self._offered = []
+        self._tried = None
         if isinstance(error, NotFound):
             self.lease_deadline.note_ended()
             self.lease_deadline.check()
@@ -460,13 +394,14 @@ class Consumer(Work):
             return
         if self._tries_once or not is_outage(error):
             raise error
+        self._hand.give_back()
         report_wait(self.name, error, self.outage)
         self.outage = error
         yield Pause(PAUSE_S)
 
     def _settle_take(self) -> Steps[None]:
         """Rule out that an unanswered transaction claims an item later, and hold the item if it already has."""
-        yield from self._leave_line()
+        yield from self._ask(requests.delete_key(self.key, None))
         yield from self._find_taken(self._ask)
 
     def _find_taken(self, ask: Ask) -> Steps[None]:
@@ -475,12 +410,11 @@ class Consumer(Work):
         S26: call this only after a later write, such as a delete, has completed. The unanswered transaction can no
         longer be applied after that.
         """
-        if self._offered:
-            owners = yield from ask(requests.range_(self.prefix + HELD_OWNER, {"prefix": True}, 0))
-            fences = {kv.key: kv.create_revision for kv in owners.kvs if kv.lease and kv.value == self._worker}
-            if taken := [item for item in self._offered if self.prefix + item.owner in fences]:
-                self._hold(taken[0], fences[self.prefix + taken[0].owner])
-            self._offered = []
+        if (item := self._tried) is not None:
+            owners = (yield from ask(requests.range_(self.prefix + item.owner, {}, 0))).kvs
+            if owners and owners[0].lease and owners[0].value == self._worker:
+                self._hold(item, owners[0].create_revision)
+            self._tried = None
 
     def _take_of(self, item: Stored) -> tuple[list[Compare], list[Operation]]:
         prefix = self.prefix
@@ -500,7 +434,7 @@ class Consumer(Work):
         else:
             when.append(create_revision(held_key) == 0)
             then += [op.put(held_key, kv.value), op.delete(kv.key)]
-        return when, then + ([op.delete(self.key)] if self._is_in_line else [])
+        return when, then
 
     def _keeps_record(self, item: Stored) -> bool:
         """Return whether to store a record of attempts for this item while it is claimed.
@@ -520,7 +454,7 @@ class Consumer(Work):
 
     def _hold(self, item: Stored, fence: int) -> None:
         self._item = item
-        self._is_in_line = False
+        self._hand.is_open = False
         self.create_revision = fence
         self.value = item.kv.value
         self.attempt = item.record.attempts + 1
@@ -722,14 +656,12 @@ def consumer_of(
 ) -> Consumer:
     """Return the `Consumer` that claims one item from the queue under `prefix`."""
     title = f"an item of queue {prefix[:-1].decode('utf-8', 'backslashreplace')!r}"
-    token = b"%x" % state.random.getrandbits(64)
     return Consumer(
         lease_deadline,
         title,
         prefix,
         LockKind.PLAIN,
         state=state,
-        token=token,
         attempts=attempts,
         retry_delays_s=checked_retries(attempts, retry_delays),
     )

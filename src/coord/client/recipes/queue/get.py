@@ -2,40 +2,27 @@
 
 from __future__ import annotations
 
-import math
 from collections.abc import Callable
-from typing import Final
 
-from attrs import define, evolve, field
+from attrs import define, field
 
 from coord.client import requests
 from coord.client.core.retry import is_outage
+from coord.client.hand import Hand
 from coord.client.recipes.fenced_steps import Write
-from coord.client.recipes.outages import PAUSE_S, read_with_retry
-from coord.client.recipes.queue.head import read_head
+from coord.client.recipes.outages import PAUSE_S, read_with_retry, report_wait
+from coord.client.recipes.queue.deal import next_item
 from coord.client.recipes.queue.memory import Ask, QueueState
-from coord.client.recipes.queue.offer import CANDIDATES_MAX, first_of, position_in
-from coord.client.steps import Pause, Steps, ask_once, call
+from coord.client.steps import Pause, Steps, ask_once
 from coord.client.txn import mod_revision
-from coord.client.work_keys.queue_keys import (
-    delete_with_record,
-)
-from coord.errors import (
-    ConnectionFailed,
-    DeadlineExceeded,
-    InvalidArgument,
-    OutcomeUnknown,
-    ResourceExhausted,
-    Unavailable,
-)
+from coord.client.work_keys.queue_keys import delete_with_record
+from coord.errors import ConnectionFailed, DeadlineExceeded, ResourceExhausted, Unavailable
 from coord.types import KeyValue
-
-_BACKOFF_S_MAX: Final = 0.1
 
 
 @define(eq=False)
 class Getter:
-    """One call of `get`, which alternates between `find` and `take` until it has an item.
+    """One call of `get`, which alternates between `find` and `take` until it has an item, and then gives `hand` back.
 
     They are separate steps, because only `find` is safe to cancel. Each client alternates them itself: a thread must
     be back in its own code before a `take`, or the client would take an item while a signal handler is raising there.
@@ -44,58 +31,40 @@ class Getter:
     state: QueueState
     prefix: bytes
     write: Write = ask_once
-    _backoff_s: float = field(default=0.0, init=False)
-    """The longest random time for which this call leaves an item to other workers. It grows while they take every item
-    first. They are keeping up with the queue then, and more tries would only load the cluster."""
+    hand: Hand = field(init=False)
 
-    def find(self, *, tries_once: bool = False) -> Steps[list[KeyValue]]:
-        """Wait until the queue has available items, and return the first few in queue order.
+    def __attrs_post_init__(self) -> None:
+        self.hand = self.state.new_hand()
 
-        With `tries_once`, return an empty list instead of waiting, and raise in an outage.
-        """
-        state = self.state
+    def find(self, *, tries_once: bool = False) -> Steps[KeyValue | None]:
+        """Wait for an item that is probably free. With `tries_once`, return None instead, and raise in an outage."""
         ask: Ask = ask_once if tries_once else read_with_retry
-        yield from state.declare(self.prefix, ask)
-        if self._backoff_s and not tries_once:
-            yield Pause(state.random.uniform(0, self._backoff_s))
-        has_waited = False
+        yield from self.state.declare(self.prefix, ask)
+        before = None
         while True:
-            began_at = state.clock()
-            head = yield from read_head(state, self.prefix, ask, state.candidates.count(self.prefix))
-            if head.items:
-                return [item.kv for item in head.items]
-            if head.repairs:
-                try:
-                    yield from call(requests.txn([], head.repairs, []))
-                except Unavailable, OutcomeUnknown, DeadlineExceeded, ConnectionFailed, ResourceExhausted:
-                    if tries_once:
-                        raise
-                    yield Pause(PAUSE_S)
-            elif tries_once:
-                return []
+            try:
+                item = yield from next_item(self.state, self.hand, self.prefix, ask, waits=not tries_once)
+            except Unavailable as error:
+                if tries_once:
+                    raise
+                report_wait(f"a get from queue {self.prefix[:-1].decode(errors='backslashreplace')!r}", error, before)
+                before = error
             else:
-                if has_waited and head.change.timeout_s == math.inf:
-                    self._back_off(began_at)  # another worker was quicker
-                has_waited = True
-                yield evolve(head.change, lasting_s=state.random.uniform(0, self._backoff_s))
+                return None if item is None else item.kv
+            yield Pause(PAUSE_S)
 
-    def _back_off(self, began_at: float) -> None:
-        self._backoff_s = min(2 * self._backoff_s + 4 * (self.state.clock() - began_at), _BACKOFF_S_MAX)
-
-    def take(self, items: list[KeyValue], is_late: Callable[[], bool] = bool) -> Steps[bytes | None]:
-        """Delete the first of `items` that is still in the queue, and return its value, or None if others took all.
+    def take(self, item: KeyValue, is_late: Callable[[], bool] = bool) -> Steps[bytes | None]:
+        """Delete `item` if it is still in the queue, and return its value, or None if another worker has taken it.
 
         Also return None if the cluster could not process the request, but raise that error if `is_late` says that the
-        caller's time is up. Raises `OutcomeUnknown` if this call may have taken an item.
+        caller's time is up. Raises `OutcomeUnknown` if this call may have taken the item.
         """
-        prefix = self.prefix
-        candidates = self.state.candidates
         # S18: do not ask for the deleted value, which is already known. That keeps the response small enough for the
         # cluster to store it, and replay it if the request is retried.
-        takes = [([mod_revision(kv.key) == kv.mod_revision], delete_with_record(prefix, kv.key)) for kv in items]
+        is_same = mod_revision(item.key) == item.mod_revision
         began_at = self.state.clock()
         try:
-            position = position_in((yield from self.write(first_of(takes))))
+            answer = yield from self.write(requests.txn([is_same], delete_with_record(self.prefix, item.key), []))
         except Unavailable, DeadlineExceeded, ConnectionFailed:
             if is_late():
                 raise
@@ -103,14 +72,9 @@ class Getter:
         except ResourceExhausted as error:
             if is_late() or not is_outage(error):
                 raise
+            self.hand.give_back()
             yield Pause(PAUSE_S)
             return None
-        except InvalidArgument as error:
-            if not candidates.shrinks_after(prefix, len(items), error):
-                raise
-            return None
-        # A longer offer is the quicker cure for a miss, so pause only if this one could not have been longer.
-        if position is None and (len(items) < candidates.count(prefix) or len(items) == CANDIDATES_MAX):
-            self._back_off(began_at)
-        candidates.note_answer(prefix, len(items), position)
-        return None if position is None else items[position].value
+        self.state.take_s = self.state.clock() - began_at
+        self.hand.is_open = False
+        return item.value if answer.succeeded else None

@@ -8,20 +8,19 @@ from collections.abc import Callable, Iterator
 from itertools import count
 from random import Random
 from typing import Any, Final, Protocol
-from weakref import WeakValueDictionary
 
 from attrs import define, field
 
 from coord.client.admin import locks
 from coord.client.clock import Clock
+from coord.client.hand import Hand
 from coord.client.leader_clock import LeaderClock
 from coord.client.recipes.lease.deadline import LeaseDeadline
-from coord.client.recipes.queue.offer import Candidates
 from coord.client.requests import Request
 from coord.client.steps import Steps
 from coord.client.work_keys.catalog import declare_queue
-from coord.client.work_keys.queue_keys import HELD_OWNER, SET_ASIDE, delayed_id, timed_id
 from coord.errors import PermissionDenied
+from coord.protocol.queue_layout import HELD_OWNER, SET_ASIDE, delayed_id, timed_id
 
 type Ask = Callable[[Request[Any]], Steps[Any]]
 """A function that sends a request and returns its response. It is a parameter, because callers differ in how they retry
@@ -41,6 +40,8 @@ class Suspect:
 
     lease_deadline: LeaseDeadline
     taken_at: float
+    passed: set[bytes] = field(factory=set)
+    """The keys of other such items that the client was dealt meanwhile, and leaves alone until this claim ends."""
 
 
 @define(eq=False)
@@ -52,6 +53,10 @@ class ExpiringKeys:
     def keep(self, key: bytes, now: float, seconds: float) -> None:
         """Add `key` to the set for `seconds` from `now`, and drop the keys that have expired."""
         self._until = {one: at for one, at in self._until.items() if at > now} | {key: now + seconds}
+
+    def all(self, now: float) -> list[bytes]:
+        """Return the keys that have not expired at `now`."""
+        return [key for key, at in self._until.items() if at > now]
 
     def has(self, key: bytes, now: float) -> bool:
         """Return whether `key` is in the set, and has not expired at `now`."""
@@ -68,28 +73,29 @@ class QueueState:
     clock: Clock
     random: Random
     unix_time: Clock
+    hint: Callable[[Request[Any]], None]
     user: str = ""
     """The client's user name, or an empty string if it has none configured."""
-    candidates: Candidates = field(factory=Candidates)
+    take_s: float = 0.0
+    """How long the last write that took an item has lasted."""
     suspect: Suspect | None = None
     immovable: ExpiringKeys = field(factory=ExpiringKeys)
     """The keys of items to skip for a while. They are too large for any request to move, because the nodes' request
     size limit was lowered after they were put."""
-    in_order: ExpiringKeys = field(factory=ExpiringKeys)
-    """The prefixes of busy queues in which a recent read found many claimed items, each with a live owner. The next
-    reads of such a queue only count the claimed items and their owners, instead of listing them."""
     full: ExpiringKeys = field(factory=ExpiringKeys)
     """The prefixes of queues whose storage quota recently rejected a write. To need no extra space, workers claim their
     items without creating records of attempts."""
     resting: ExpiringKeys = field(factory=ExpiringKeys)
     """The prefixes of queues from which this client briefly takes no items. This pause replaces the delay of an item
     that failed or was handed back, when the queue's storage quota had no room to record that delay."""
-    searches: WeakValueDictionary[tuple[bytes, int], Any] = field(factory=WeakValueDictionary)
-    """The `SharedSearch` of each queue on which claims are waiting (`shared_search.py`)."""
     _declared: set[bytes] = field(factory=set)
     _declared_until: float = -math.inf
     _last_us: int = 0
     _leader_clock: LeaderClock = field(factory=lambda: LeaderClock(_CLOCK_KEPT_S))
+
+    def new_hand(self) -> Hand:
+        """Return the identity under which one `get` or claim asks the leader for items."""
+        return Hand(self.random.getrandbits(64), self.hint)
 
     def now_s(self, prefix: bytes, ask: Ask) -> Steps[float]:
         """Return an estimate of the leader's Unix time, which may be slightly low.
@@ -148,6 +154,8 @@ class _Driver(Protocol):
     # loop, which refers to the driver, so such an entry would never be freed.
     recipe_states: dict[type, Any]
 
+    def hint(self, request: Request[Any]) -> None: ...
+
 
 def state_of(driver: _Driver, clock: Clock, random: Random, user: str) -> QueueState:
     """Return the client's `QueueState`, creating it on first use.
@@ -155,4 +163,6 @@ def state_of(driver: _Driver, clock: Clock, random: Random, user: str) -> QueueS
     It belongs to the client and not to a queue object, because programs often create a new queue object for each item.
     """
     states: dict[type, QueueState] = driver.recipe_states
-    return states.get(QueueState) or states.setdefault(QueueState, QueueState(clock, random, time.time, user))
+    return states.get(QueueState) or states.setdefault(
+        QueueState, QueueState(clock, random, time.time, driver.hint, user)
+    )

@@ -11,17 +11,12 @@ from coord.client.recipes.queue.memory import QueueState
 from coord.client.responses import TxnResponse
 from coord.client.steps import Steps, ask_once
 from coord.client.txn import Compare, Operation, copy_parts, value_bytes
-from coord.client.work_keys.queue_keys import (
-    ERROR_BYTES_MAX,
-    Record,
-    checked_delay,
-    is_unused,
-    put_with_record,
-)
+from coord.client.work_keys.queue_keys import checked_delay, is_unused, put_with_record
 from coord.errors import (
     AnswerGone,
     FenceLost,
 )
+from coord.protocol.queue_layout import ERROR_BYTES_MAX, Record
 
 _PADDED_FROM_BYTES: Final = 2048
 

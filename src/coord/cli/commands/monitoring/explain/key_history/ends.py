@@ -19,12 +19,12 @@ from attrs import evolve, frozen
 
 from coord.client.admin.authors import Author
 from coord.client.admin.writes import Write
-from coord.client.work_keys.queue_keys import HELD_OWNER
 from coord.mvcc.leases.owners import OwnedName, owned_by
 from coord.mvcc.leases.table import LockNote
 from coord.mvcc.locks.lock_rules import is_user_agent
 from coord.protocol.authors import EXPIRY, REVOKE, WRITE
 from coord.protocol.locks import prefix_of
+from coord.protocol.queue_layout import HELD_OWNER
 from coord.types import KeyValue, program_of
 
 LOSSES_SHOWN: Final = 5

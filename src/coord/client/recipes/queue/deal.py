@@ -1,0 +1,92 @@
+"""Asks the leader which item of a queue to take, for `get` and for `claim`. The steps do no I/O themselves."""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from attrs import evolve, frozen
+
+from coord.client import op, requests
+from coord.client.hand import Hand
+from coord.client.recipes.queue.memory import Ask, QueueState
+from coord.client.steps import Steps
+from coord.client.txn import mod_revision
+from coord.errors import Unavailable, Unimplemented
+from coord.limits import DEAL_KEYS_MAX
+from coord.protocol.deals import Dealt, Wanted
+from coord.protocol.queue_layout import HELD_ITEM, HELD_OWNER, Record, id_of, record_of
+from coord.types import KeyValue, LeaseId
+
+TOO_OLD: Final = (
+    "coord: the leader, or the member to which this client is connected, runs a release before 3.0, and cannot hand "
+    "out the items of a queue: upgrade all members, or run this worker with coord 2.0"
+)
+_HOLD_S: Final = 0.5
+"""The leader reserves an item for at least this long. If its worker has died meanwhile, the item is this much late."""
+
+
+@frozen
+class Stored:
+    """A queue item as it was read from the store: its key and value, and its record of attempts."""
+
+    kv: KeyValue
+    record: Record
+    is_held: bool = False
+
+    @property
+    def has_record(self) -> bool:
+        """True if the item's record of attempts was read from the store, and is not just the default for a new item.
+
+        Every stored record has a nonzero `version` (for a claimed item) or a nonzero `delay_s` (for a delayed one).
+        """
+        return bool(self.record.version or self.record.delay_s)
+
+    @property
+    def owner(self) -> bytes:
+        """The key that a worker puts to claim this item, relative to the queue's prefix.
+
+        It is named after the item's original id, so an item can never have two owners (S51).
+        """
+        return HELD_OWNER + self.record.first_id.encode()
+
+
+def next_item(
+    state: QueueState, hand: Hand, prefix: bytes, ask: Ask, *, waits: bool, skipped: tuple[bytes, ...] = ()
+) -> Steps[Stored | None]:
+    """Return an item that is probably free. Unless the caller `waits`, return None if there is none but the `skipped`.
+
+    Raises `Unavailable` if the cluster is too old, even if `ask` retries through outages.
+    """
+    wanted = Wanted.ITEM if waits else Wanted.ITEM_NOW
+    while True:
+        try:
+            dealt, *found = yield from ask(
+                hand.ask(wanted, [prefix], list(skipped[: DEAL_KEYS_MAX - 1]), state.take_s, _HOLD_S)
+            )
+        except Unimplemented:
+            hand.is_open = False
+            raise Unavailable(TOO_OLD) from None
+        if dealt == Dealt.NO_ITEM:
+            hand.is_open = False
+            return None
+        if dealt == Dealt.STALE_KEYS:
+            stale = [(prefix + name, revision) for name, revision in found[0]]
+            deletes = [op.txn(when=[mod_revision(key) == revision], then=[op.delete(key)]) for key, revision in stale]
+            yield from ask(requests.txn([], deletes, []))
+        elif dealt == Dealt.GRANTED and (item := (yield from _item_of(prefix, ask, *found[:3]))) is not None:
+            return None if item.kv.key in skipped else item
+
+
+def _item_of(prefix: bytes, ask: Ask, name: bytes, pair: list[Any], stored: bytes) -> Steps[Stored | None]:
+    """Decode the item that the leader has dealt, and read its value if that is large. Return None if it has changed."""
+    created, modified, version, value = pair[:4]
+    if value is None:
+        kvs = (yield from ask(requests.range_(prefix + name, {}, 0))).kvs
+        if not kvs or kvs[0].mod_revision != modified:
+            return None
+        value = kvs[0].value
+    kv = KeyValue(prefix + name, created, modified, version, LeaseId(0), value)
+    record = record_of(id_of(kv), stored)
+    if not name.startswith(HELD_ITEM):
+        return Stored(kv, record)
+    return Stored(kv, evolve(record, attempts=record.attempts + max(version - record.version, 0)), is_held=True)
