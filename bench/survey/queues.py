@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import subprocess
 from collections.abc import Awaitable, Callable, Iterator
-from contextlib import AsyncExitStack, contextmanager
+from contextlib import AsyncExitStack, ExitStack, contextmanager
 from functools import partial
 from typing import Any
 
@@ -15,18 +15,33 @@ from coord import Client, Session
 from harness import sides
 from harness.cluster import HOST
 from launcher import Server, free_port, until
-from survey.nodes import TIMEOUT_S, VALUE, batches, command, connect
+from survey.nodes import TIMEOUT_S, VALUE, batches, command, connect, connect_sync
 from survey.row import row
-from survey.stage import Stage, on_asyncio
+from survey.stage import Stage, in_threads, on_asyncio
 
 ITEMS = 200
 WORK_S = 0.05
 ROUND_TRIP_MS = 20
+WORKER_COUNTS = 1, 16, 100
+GROUP = "workers"
 
 
 async def put_items(client: Client, name: str, count: int) -> None:
     for batch in batches(count, 200):
         await asyncio.gather(*(client.queue(name).put(VALUE) for _ in batch))
+
+
+def fill_stream(redis: Any, name: str, count: int, value: bytes = VALUE) -> None:
+    """Create a stream with a consumer group. Like a claim, and unlike a list, it keeps an unfinished item."""
+    pipeline = redis.pipeline().xgroup_create(name, GROUP, mkstream=True)
+    for _ in range(count):
+        pipeline.xadd(name, {"value": value})
+    pipeline.execute()
+
+
+def claim_from_stream(redis: Any, name: str, worker: int = 0) -> None:
+    ((_, ((entry, _),)),) = redis.xreadgroup(GROUP, worker, {name: ">"}, count=1, block=0)
+    redis.xack(name, GROUP, entry)
 
 
 @row(1_000, 10_000)
@@ -53,7 +68,8 @@ def queue_redis(stage: Stage, n: int) -> None:
     redis.rpush("q", *[VALUE] * (n + 2 * ITEMS))
     stage.time("200 puts", lambda: redis.rpush("q", VALUE), times=ITEMS)
     stage.time("200 gets", lambda: redis.blpop("q"), times=ITEMS)
-    stage.time("200 claims", lambda: redis.lrem("held", 1, redis.blmove("q", "held", 0)), times=ITEMS)
+    fill_stream(redis, "s", n + 2 * ITEMS)
+    stage.time("200 claims", partial(claim_from_stream, redis, "s"), times=ITEMS)
 
 
 @row(1_000, 100_000)
@@ -78,7 +94,8 @@ def items_redis(stage: Stage, n: int) -> None:
         for _ in range(120):
             redis.rpush("q", bytes(n))
     stage.time("50 gets", lambda: redis.blpop("q"), times=50)
-    stage.time("50 claims", lambda: redis.lrem("held", 1, redis.blmove("q", "held", 0)), times=50)
+    fill_stream(redis, "s", 70, bytes(n))
+    stage.time("50 claims", partial(claim_from_stream, redis, "s"), times=50)
 
 
 Call = Callable[[], Awaitable[object]]
@@ -140,20 +157,108 @@ async def workers_redis(stage: Stage, n: int) -> None:
 
     port = stage.redis().get_connection_kwargs()["port"]
 
-    async def get(name: str) -> None:
-        await redis.blpop(name)
-
-    async def claim(name: str) -> None:
-        item: Any = await redis.blmove(name, "held", 0)
-        await redis.lrem("held", 1, item)
+    async def claim(name: str, worker: int) -> None:
+        answer: Any = await redis.xreadgroup(GROUP, str(worker), {name: ">"}, count=1, block=0)
+        ((_, ((entry, _),)),) = answer
+        await redis.xack(name, GROUP, entry)
 
     async with Redis(host=HOST, port=port, max_connections=n + 1, socket_timeout=TIMEOUT_S) as redis:
         await asyncio.gather(*(redis.ping() for _ in range(n + 1)))  # opens a connection for each worker
-        for take in (get, claim):
-            for case in ("backlog", "arriving"):
-                name = f"{take.__name__}, {case}"
-                takes: list[Call] = [partial(take, name)] * n
-                await time_workers(stage, name, partial(redis.rpush, name, VALUE), takes, has_backlog=case == "backlog")
+        for case in ("backlog", "arriving"):
+            name = f"get, {case}"
+            takes: list[Call] = [partial(redis.blpop, name)] * n
+            await time_workers(stage, name, partial(redis.rpush, name, VALUE), takes, has_backlog=case == "backlog")
+            name = f"claim, {case}"
+            await redis.xgroup_create(name, GROUP, mkstream=True)
+            put = partial(redis.xadd, name, {"value": VALUE})
+            takes = [partial(claim, name, worker) for worker in range(n)]
+            await time_workers(stage, name, put, takes, has_backlog=case == "backlog")
+
+
+Worker = Callable[[], object]
+
+
+def time_claims(stage: Stage, fill: Callable[[str], object], new_worker: Callable[[str, ExitStack], Worker]) -> None:
+    """Time threads that work off a backlog. kazoo has only threads, so all sides use them.
+
+    `fill` puts the items into the named queue. `new_worker` connects, and returns a function that claims one item.
+    """
+
+    def work(workers: list[Worker], tickets: Iterator[int], number: int) -> None:
+        for _ in tickets:  # one for each item, so that no worker is left waiting
+            workers[number]()
+
+    for count in WORKER_COUNTS:
+        if stage.wants(line := "1 worker" if count == 1 else f"{count} workers"):
+            fill(name := f"q{count}")
+            # Each line closes its clients, or their heartbeats would count in the next one.
+            with ExitStack() as stack:
+                workers = [new_worker(name, stack) for _ in range(count)]
+                with stage.timed(line):
+                    in_threads(count, partial(work, workers, iter(range(stage.size))))
+
+
+def time_own_claims(stage: Stage, node: Server) -> None:
+    def new_worker(name: str, stack: ExitStack) -> Worker:
+        client = stack.enter_context(connect_sync(node))
+        session = stack.enter_context(client.session(600))
+        jobs = client.queue(name)
+
+        def claim() -> None:
+            with jobs.claim(session):
+                pass
+
+        return claim
+
+    time_claims(stage, lambda name: on_asyncio(node, lambda client: put_items(client, name, stage.size)), new_worker)
+
+
+@row(100, 400)
+def claims(stage: Stage, n: int) -> None:
+    """1, 16 and 100 workers, each with a thread and a client of its own, claim a backlog of n items from one node."""
+    time_own_claims(stage, stage.node())
+
+
+@claims.peer("redis")
+def claims_redis(stage: Stage, n: int) -> None:
+    redis = stage.redis()
+
+    def new_worker(name: str, stack: ExitStack) -> Worker:
+        connection = stack.enter_context(redis.client())
+        return partial(claim_from_stream, connection, name, connection.client_id())
+
+    time_claims(stage, partial(fill_stream, redis, count=n), new_worker)
+
+
+@row(100, 400)
+def replicated_claims(stage: Stage, n: int) -> None:
+    """The same workers claim a backlog of n items from the leader of three nodes."""
+    time_own_claims(stage, stage.cluster(3)[0])
+
+
+@replicated_claims.peer("zookeeper")
+def replicated_claims_zookeeper(stage: Stage, n: int) -> None:
+    from kazoo.client import KazooClient
+
+    kazoo = stage.zookeeper()
+    host, port = kazoo.hosts[0]
+
+    def new_worker(name: str, stack: ExitStack) -> Worker:
+        client = KazooClient(f"{host}:{port}", timeout=TIMEOUT_S)
+        client.start(TIMEOUT_S)
+        stack.callback(client.close)
+        stack.callback(client.stop)
+        jobs = client.LockingQueue(f"/{name}")
+        len(jobs)  # checks the queue's paths, which the first claim would do otherwise
+
+        def claim() -> None:
+            jobs.get()
+            if not jobs.consume():
+                raise RuntimeError("a worker of kazoo has lost its item")
+
+        return claim
+
+    time_claims(stage, lambda name: kazoo.LockingQueue(f"/{name}").put_all([VALUE] * n), new_worker)
 
 
 @row(30, 1_000)

@@ -16,8 +16,9 @@ _BySide = dict[str, list[Sample]]
 
 
 def of_today(samples: list[Sample]) -> str:
-    """Return each line's costs, its growth, and its ratio to the cheapest peer."""
-    heading = "line", "n", "CPU s", "growth", "client s", "nodes s", "requests", "MB", "wall s", "peer", "× peer"
+    """Return each line's costs, its growth, and its ratios to the cheapest peer."""
+    heading = "line", "n", "CPU s", "growth", "client s", "nodes s", "requests", "MB", "wall s"
+    of_peer = "peer", "× peer", "rate ÷ peer"
     lines = []
     for name, by_side, large in _lines(samples):
         ours = by_side[COORD]
@@ -30,9 +31,10 @@ def of_today(samples: list[Sample]) -> str:
                 *(f"{large.requests:.0f}", f"{large.sent_mb:.1f}", ", ".join(f"{one.wall_s:.1f}" for one in ours)),
                 f"{best.side} {best.client_s:.3f} + {best.server_s:.3f}" if best else NONE,
                 _ratio(large, best) if best else NONE,
+                f"{max(best.wall_s, NOISE_S) / max(large.wall_s, NOISE_S):.2f}" if best else NONE,
             )
         )
-    return _table(heading, lines)
+    return _table(heading + of_peer, lines)
 
 
 def before_and_after(samples: list[Sample]) -> str:

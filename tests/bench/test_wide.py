@@ -10,6 +10,7 @@ from types import ModuleType
 from typing import Any
 
 import pytest
+from attrs import evolve
 
 from tests.bench.programs import BENCH, run
 
@@ -32,8 +33,13 @@ def test_a_line_has_its_growth_and_its_ratio_to_the_cheapest_peer_at_the_large_s
     samples += [sample(module, "coord", 10, 0, "alone"), sample(module, "redis", 10, 1, "only the peer's")]
     get, alone = cells(module("survey.tables").of_today(samples))
     assert get[:9] == ["queue: get", "10, 100", "0.080, 8.000", "2.0", "2.000", "6.000", "200", "0.5", "1.0, 1.0"]
-    assert get[9:] == ["redis 0.500 + 1.500", "4.00"]
-    assert alone == ["queue: alone", "10", "0.000", "–", "0.000", "0.000", "20", "0.5", "1.0", "–", "–"]
+    assert get[9:] == ["redis 0.500 + 1.500", "4.00", "1.00"]
+    assert alone == ["queue: alone", "10", "0.000", "–", "0.000", "0.000", "20", "0.5", "1.0", "–", "–", "–"]
+
+
+def test_a_line_that_ends_sooner_than_its_peer_has_the_higher_rate(module: Module) -> None:
+    samples = [sample(module, "coord", 10, 1), evolve(sample(module, "zookeeper", 10, 1), wall_s=2.5)]
+    assert cells(module("survey.tables").of_today(samples))[0][-2:] == ["1.00", "2.50"]
 
 
 def test_before_and_after_compares_only_equal_sizes(module: Module) -> None:
