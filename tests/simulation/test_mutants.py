@@ -63,6 +63,7 @@ QUICK = {
     "simulators.mutants.isolation": ("keep isolation secret", "close each dial that finds an isolated member"),
     "simulators.mutants.progress": ("be ready by a round that is not applied",),
     "simulators.mutants.slow_disks": ("hand over after one slow write", "begin a new term while votes are synced"),
+    "simulators.mutants.recipes.counters": ("add to a bucket that another client has emptied",),
     "simulators.mutants.recipes.jobs": ("delete an item after an error",),
     "simulators.mutants.recipes.producers": ("take a used id for a false condition",),
     "simulators.mutants.scripted": (
