@@ -11,13 +11,13 @@ from attrs import evolve
 
 from coord import CoordError, Limit, LockLost, OutcomeUnknown
 from coord.client.updates.buckets import key_of
-from coord.client.updates.rates import CLOCK_KEPT_S, LIMITS_MAX
+from coord.client.updates.rates import CLOCK_KEPT_S, LIMITS_MAX, SWEPT
 from coord.errors import QuotaExceeded
 from simulators.nodes.scenarios.safety import others
 from simulators.nodes.scenarios.safety import play as play_scenario
 from tests.client.connection import test_auth_changes
 from tests.client.updates.rig import before_write, gather
-from tests.client.updates.test_rate_limit import EPOCH_S, KEY, PREFIX, SWEEPER, keys, refusal
+from tests.client.updates.test_rate_limit import EPOCH_S, FULL, KEY, PREFIX, SWEEPER, keys, refusal
 
 
 def set_date(cluster, epoch_s=EPOCH_S):
@@ -95,6 +95,19 @@ def test_a_full_quota_makes_room_for_a_new_bucket_if_one_is_idle():
             assert await keys(client) == [key_of(PREFIX, b"last", 100)]
 
     play(scenario, size=1)
+
+
+@pytest.mark.parametrize("length", [1, 50, 300])
+def test_a_sweep_fits_the_smallest_limit_on_requests(length):
+    async def scenario(cluster):
+        async with cluster.client() as client:
+            for number in range(SWEPT):
+                await client.put(b"%sx%02d%s" % (PREFIX, number, b"k" * length), FULL)
+            await refusal(client, key=SWEEPER)
+            await trio.sleep(1)
+            assert await keys(client) == [key_of(PREFIX, SWEEPER.encode(), 100)]
+
+    play(scenario, size=1, max_request_bytes=1024)
 
 
 def test_its_writes_are_never_fenced():

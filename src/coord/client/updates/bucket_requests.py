@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from itertools import batched
-from typing import Any
+from typing import Any, Final
 
 from coord.client import op, requests
 from coord.client.requests import Request
@@ -18,6 +18,9 @@ from coord.client.updates.buckets import Spent, text_of
 from coord.client.updates.turns import Seen
 from coord.protocol.ops import Op
 from coord.types import KeyValue
+
+_DELETE_BYTES: Final = 320
+"""The most that one delete of a sweep adds to the two copies of its key: each may get a namespace of 128 bytes."""
 
 
 def read(keys: Sequence[bytes]) -> Request[TxnResponse]:
@@ -74,17 +77,15 @@ def page(start: bytes, end: bytes, limit: int) -> Request[RangeResponse]:
     return requests.range_page(start, {"range_end": end, "limit": limit}, 0)
 
 
-def deletes(kvs: Sequence[KeyValue], now_ns: int, ops_max: int) -> list[Request[TxnResponse]]:
+def deletes(kvs: Sequence[KeyValue], now_ns: int, ops_max: int, bytes_max: int) -> list[Request[TxnResponse]]:
     """Return the writes that delete the full buckets, unless they are used meanwhile.
 
     They are writes of their own, because a put beside a delete would pass for a worker's, and use the allowance (S16).
     """
-    each = [
-        op.txn(when=[mod_revision(kv.key) == kv.mod_revision], then=[op.delete(kv.key)])
-        for kv in kvs
-        if buckets.is_full(kv.value, now_ns)
-    ]
-    return [requests.txn([], some, []) for some in batched(each, max(ops_max - 1, 1), strict=False)]
+    full = [kv for kv in kvs if buckets.is_full(kv.value, now_ns)]
+    each = [op.txn(when=[mod_revision(kv.key) == kv.mod_revision], then=[op.delete(kv.key)]) for kv in full]
+    fitting = bytes_max // (_DELETE_BYTES + 2 * max((len(kv.key) for kv in full), default=0))
+    return [requests.txn([], some, []) for some in batched(each, max(min(ops_max - 1, fitting), 1), strict=False)]
 
 
 def _gets(keys: Sequence[bytes]) -> list[Operation]:
