@@ -25,6 +25,7 @@ assert ON_ALL.issubset(path.stem for path in HERE.rglob("test_*.py")), "a rename
 OF_TRIO = {
     "test_all_puts_share_one_task_step",
     "test_a_stall_excuses_no_later_one",
+    "test_a_waiter_that_is_always_late_passes_all_the_same",
     "test_a_scope_of_the_program_that_is_still_open_is_reported_after_the_release",
 }
 """These tests look at Trio itself, so they run on Trio alone."""

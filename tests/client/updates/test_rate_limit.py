@@ -15,7 +15,7 @@ import coord
 from coord import Allowance, Limit, OverLimit
 from coord.client.updates.aio import Updates
 from coord.client.updates.buckets import key_of
-from coord.client.updates.rates import SWEEPERS, SWEPT, RateState
+from coord.client.updates.rates import BOOKINGS_MAX, SWEEPERS, SWEPT, RateState
 from coord.errors import (
     AnswerGone,
     ClientClosed,
@@ -270,6 +270,22 @@ async def test_ordinary_delays_cause_no_second_booking(network, client):
     for _ in range(3):
         await refusal(client, 10, 0.1, wait=None)
     assert words.count("write") == 1 + 4
+
+
+@scenario()
+async def test_a_waiter_that_is_always_late_passes_all_the_same(network, client):
+    async def block_the_loop():
+        while True:
+            trio.lowlevel.current_clock().jump(0.5)
+            await trio.lowlevel.checkpoint()
+
+    words = steps_of(client)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(block_the_loop)
+        with trio.fail_after(200):
+            assert await refusal(client, 1000, 0.1, wait=1, timeout=99) == 0
+        nursery.cancel_scope.cancel()
+    assert words.count("write") == BOOKINGS_MAX
 
 
 @scenario(versions=[7])
