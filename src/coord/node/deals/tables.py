@@ -203,6 +203,8 @@ class _QueueTable(_Table):
             self.all.wake(self, now + max(self.stock.due_at - self.all.unix_time(), 0.001))
         if not (self._clients or self._reserved):
             self.all.unused.setdefault(self, now)
+            if len(self.key) > KIB:  # a table has several copies of its prefix
+                self.all.close(self)
 
 
 @define(eq=False, repr=False)
@@ -326,8 +328,7 @@ class Tables:
                 self.due[table] = None
         while self.unused:
             table, since = next(iter(self.unused.items()))
-            # A table has several copies of its prefix, so keep none that has a long one.
-            if now < since + UNUSED_S and len(self.unused) <= _UNUSED_QUEUES_MAX and len(table.key) <= KIB:
+            if now < since + UNUSED_S and len(self.unused) <= _UNUSED_QUEUES_MAX:
                 return
             self.close(table)
 
