@@ -173,7 +173,7 @@ MUTANTS: Final = (
     _mutant(
         "take a party that has left for finished",
         "barrier",
-        ("coord.client.recipes.barrier", "IF_PASSED if self._unreported(keys) > 0 else ", ""),
+        ("coord.client.recipes.barrier", "IF_PASSED if count.version < self._round.size else ", ""),
         setting="owners",
     ),
     _mutant(

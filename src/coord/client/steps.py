@@ -50,10 +50,14 @@ class AwaitChange:
     only_deletes: bool = False
     timeout_s: float = math.inf
     or_else: AwaitChange | None = None
-    """A second change that ends the wait too. It costs a second watch."""
+    """A further change that ends the wait too. It costs a further watch."""
     lasting_s: float = 0.0
     """If this is not 0, a new key ends the wait only once it has existed for so long. A key that is deleted sooner has
     changed nothing, so the wait goes on without a request."""
+
+    def changes(self) -> list[AwaitChange]:
+        """Return all changes that end the wait."""
+        return [self] if self.or_else is None else [self, *self.or_else.changes()]
 
 
 @frozen

@@ -176,8 +176,8 @@ async def _await_change(driver: Driver, step: AwaitChange) -> None:
 
     with driver.loop.scope() as either:
         async with driver.loop.nursery() as nursery:
-            nursery.start_soon(wait, step)
-            nursery.start_soon(wait, step.or_else)
+            for one in step.changes():
+                nursery.start_soon(wait, one)
     if errors:
         raise errors[0]
 

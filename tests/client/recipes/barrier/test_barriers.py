@@ -25,6 +25,9 @@ from tests.client.recipes.machine_node import MachineNode, RecipeStepper
 from tests.client.trio_fakes import Network, run_until_idle
 
 NAME = "step-1"
+PREFIX = b"step-1/party/"
+ROUND = PREFIX + b"round"
+SUMMARY = PREFIX + b"finished-1"
 
 
 def watches(node: MachineNode) -> int:
@@ -354,7 +357,7 @@ def test_in_every_order_no_party_enters_alone_or_waits_forever(seed: int) -> Non
             stages[number] = "leaving"
     assert set(stages.values()) == {"out"}
     if crowd == size:
-        assert begun == 1, "one of them says that they are complete, not all at once"
+        assert begun <= 2, "only the first and the last say that they are complete"
     assert node.rig.keys() == []
 
 
@@ -398,7 +401,9 @@ def test_in_every_order_all_are_told_exactly_if_one_has_not_finished(seed: int) 
         if randomness.random() < 0.1:
             node.rig.write(Op.COMPACT, node.rig.machine.revision)
     assert [(one.is_done, one.error) for one in speeds] == 3 * size * [(True, None)]
-    assert told == {party: not finished.issuperset(party._gathered) for party in told}
+    rounds = [json.loads(kv[5]) for _, events in node.history for _, kv, _ in events if kv[0] == ROUND and kv[5]]
+    round_of = {PREFIX + lease.encode(): listed for listed in rounds for lease in listed}
+    assert told == {one: any(PREFIX + lease.encode() not in finished for lease in round_of[one.key]) for one in told}
     last = RecipeStepper(node, live(node, a_party(node, 99, 1), "finishes", finished, told))
     last.go_on()
     assert node.rig.keys() == [], "the next use removes what the dead have left"
@@ -412,7 +417,7 @@ def test_a_party_that_failed_unseen_breaks_the_barrier() -> None:
     waiting.go_on()
     # The fast party comes and goes between two reads of the slow one.
     RecipeStepper(node, live(node, fast, "fails", set(), told)).go_on()
-    assert node.rig.keys() == [slow.key, b"step-1/party/round"]
+    assert node.rig.keys() == [slow.key, SUMMARY, ROUND]
     waiting.go_on()
     assert (waiting.is_done, waiting.error) == (True, None)
     assert told == {slow: True}
@@ -456,7 +461,7 @@ def test_a_party_makes_no_more_requests_in_a_crowd(order: str, last_fate: str) -
         assert node.rig.keys() == []
         return sum(len(one.asked) for one in steppers) / size
 
-    assert requests_of_each(32) <= 7.5
+    assert requests_of_each(32) <= 8.1
 
 
 def test_a_party_in_a_full_store_keeps_no_other_waiting() -> None:

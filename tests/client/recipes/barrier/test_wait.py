@@ -141,7 +141,7 @@ def test_in_every_order_the_round_has_both_parties_or_does_not_begin() -> None:
         second.go_on()
         assert (first.error, second.error) == (None, None)
         assert first.outcome == second.is_done, order
-        assert len(node.rig.keys()) == (3 if first.outcome else 1)
+        assert len(node.rig.keys()) == (4 if first.outcome else 1)
         outcomes.add(first.outcome)
     assert outcomes == {False, True}
 
@@ -162,14 +162,16 @@ def test_a_party_whose_time_is_up_begins_no_round_with_one_that_has_left() -> No
     first = waiting(node, 0, 2)
     last = RecipeStepper(node, a_party(node, 1, 2).enter_or_withdraw())
     last.go()
-    waiting(node, 2, 2)
+    third = a_party(node, 2, 2)
+    RecipeStepper(node, third.enter()).go()
     while not begins_round(last.step.request):
         last.go()
     assert len(last.step.request.arguments[0]) == 3, "the third party is not of this round"
-    RecipeStepper(node, first.leave()).go_on()
+    for party in first, third:
+        RecipeStepper(node, party.leave()).go_on()
     last.go_on()
     assert last.outcome is False
-    assert len(node.rig.keys()) == 1
+    assert node.rig.keys() == []
 
 
 def test_the_last_party_of_a_large_round_enters_however_short_its_wait() -> None:
@@ -180,7 +182,7 @@ def test_the_last_party_of_a_large_round_enters_however_short_its_wait() -> None
     last = RecipeStepper(node, a_party(node, size, size).enter_or_withdraw())
     last.go_on()
     assert last.outcome is True
-    _arrival, _read, write, _read_again = last.asked
+    _arrival, _glance, _read, write, _read_again = last.asked
     assert len(write.arguments[0]) == MAX_TXN_OPS_DEFAULT
 
 
