@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Final, cast
 
 from coord.client import op, requests, txn
 from coord.client.default_fence import AnyDriver, Fencing, Given
 from coord.client.recipes.queue.memory import QueueState
+from coord.client.recipes.queue.room import RoomCheck, passes_for_worker, producers_of
 from coord.client.responses import TxnResponse
 from coord.client.steps import Steps, ask_once
 from coord.client.txn import Compare, Operation, copy_parts, value_bytes
@@ -40,7 +42,13 @@ def put(
     when, then = copy_parts(when, then)
     # Producers get no allowance beyond a quota. It is there for the workers that empty the queue.
     fencing = Fencing(driver, fence, as_compare=True)
-    return _put(state, prefix, value_bytes(value), checked_delay(delay), when, then, fencing)
+    steps = partial(_put, state, prefix, value_bytes(value), checked_delay(delay), when, then, fencing)
+    return _with_room_check(driver, prefix, steps) if passes_for_worker(then) else steps(None)
+
+
+def _with_room_check(driver: AnyDriver, prefix: bytes, steps: Callable[[RoomCheck], Steps[bool]]) -> Steps[bool]:
+    with RoomCheck(producers_of(driver.recipe_states, driver.core), prefix) as room:
+        return (yield from steps(room))
 
 
 def _put(
@@ -51,6 +59,7 @@ def _put(
     when: list[Compare],
     then: list[Operation],
     fencing: Fencing,
+    room: RoomCheck | None,
 ) -> Steps[bool]:
     """Put an item under an unused id, and run `then` with it. If `when` does not hold, do neither, and return False."""
     yield from state.declare(prefix, ask_once)
@@ -63,9 +72,11 @@ def _put(
         item_id = next(ids)
         writes = put_with_record(prefix, item_id, value, record) if record else [op.put(prefix + item_id, value)]
         unused = is_unused(prefix, item_id)
+        if room is not None:
+            unused += yield from room.admit(when, writes + then)
         orelse = _padding(prefix + item_id, value)
         if when:
-            orelse.append(op.txn(when=unused))  # tells a false `when` from an id that is taken
+            orelse.append(op.txn(when=unused))  # tells a false `when` from a race that is lost
         fences = fencing.fences
         request = requests.txn(unused + when, writes + then, orelse)
         try:
