@@ -82,6 +82,16 @@ def test_copies_of_values_count_against_the_allowance():
     run_seeded(1, test)
 
 
+def test_a_queues_put_with_a_delete_gets_no_allowance():
+    async def test():
+        async with filled() as (cluster, client, _):
+            await cluster.advance(2)
+            with REFUSED:
+                await client.queue("q").put(b"", then=[op.delete("outbox")])
+
+    run_seeded(1, test)
+
+
 def test_a_large_write_gets_no_allowance_before_the_alarm():
     async def test():
         async with open_cluster(1, seed=1) as cluster, cluster.client("app") as client:

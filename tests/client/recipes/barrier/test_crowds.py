@@ -165,6 +165,24 @@ def test_a_summary_that_is_wrong_or_old_lets_nobody_in(summary: bytes | None) ->
     assert not stepper.is_done
 
 
+def test_a_list_that_is_deleted_before_it_is_read_lets_nobody_in() -> None:
+    node = MachineNode()
+    node.guarded(None, Op.PUT, [ROUND, b"{}"])
+    stepper = RecipeStepper(node, a_party(node, 0, 2).enter())
+    stepper.go()
+    stepper.go()
+    node.guarded(None, Op.DELETE_RANGE, [ROUND])
+    stepper.go_on()
+    assert stepper.is_blocked
+
+
+def test_a_party_that_gives_up_alone_asks_for_nothing_twice() -> None:
+    node = MachineNode()
+    stepper = RecipeStepper(node, withdraw(a_party(node, 0, 2)))
+    stepper.go_on()
+    assert [request.is_write for request in stepper.asked] == [True, False, True, True, False]
+
+
 def test_a_summary_without_a_round_is_removed() -> None:
     node = MachineNode()
     node.guarded(None, Op.PUT, [SUMMARY, b"1 2"])

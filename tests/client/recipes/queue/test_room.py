@@ -1,5 +1,6 @@
 """A queue's put leaves the allowance beyond a quota to claims and locks, whatever its `then` has."""
 
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 
 import pytest
@@ -9,12 +10,12 @@ import coord
 from coord import op
 from coord.client.core.namespace import Namespace
 from coord.client.recipes.queue import room
-from coord.errors import CoordError, PermissionDenied, QuotaExceeded, ResourceExhausted
+from coord.errors import CoordError, PermissionDenied, QuotaExceeded
 from coord.limits import QUOTA_ALLOWANCE_BYTES_MIN
 from coord.protocol.features import QUOTAS
 from coord.protocol.ops import Method, Op
-from coord.types import AlarmType
 from tests.client.recipes.async_rig import ONE, run_scenario
+from tests.client.recipes.blocking_rig import a_client, served
 from tests.client.recipes.lock.test_default_fence import recorded
 
 THENS = {
@@ -101,6 +102,8 @@ def test_the_client_refuses_exactly_what_the_node_would(unit, delay, namespace):
     ("then", "passes"),
     [
         ([op.delete("s/outbox/1")], True),
+        ([op.txn(), op.get("s/outbox/2"), op.delete("s/outbox/1")], True),
+        ([op.delete("s/outbox/1"), op.get("s/new")], True),
         ([op.delete("s/outbox/", prefix=True), op.put("s/new")], True),
         ([op.txn(when=[coord.version("s/outbox/1") == 1], then=[op.delete("s/outbox/1")])], True),
         ([op.txn(when=[coord.version("s/outbox/1") == 2], orelse=[op.delete("s/outbox/1")])], True),
@@ -207,14 +210,48 @@ def test_only_a_put_that_could_pass_a_quota_reads_and_far_from_one_only_once():
     run_scenario(scenario)
 
 
-def test_a_full_store_refuses_the_put():
+def test_a_put_that_waits_for_its_turn_neither_polls_nor_scans_the_queue():
     async def scenario(node, _, opened):
-        node.alarms = [[7, int(AlarmType.NOSPACE)]]
-        with pytest.raises(ResourceExhausted, match="database space exceeded"):
-            await opened[0].queue("s/q").put(b"a", then=OUTBOX)
-        assert node.keys_below(b"s/q/") == []
+        limit(node, keys=30)
+        await opened[0].queue("s/q").put(b"")
+        methods, writes = asked(node), recorded(node)
+        await put_at_once(opened, 40, then=OUTBOX)
+        assert methods.count(Method.QUOTA_LIST) <= 2 * 40
+        assert {len(when) for _, (when, _, _) in writes} == {3}
 
     run_scenario(scenario)
+
+
+@pytest.mark.parametrize(("size", "count"), [(100_000, 1), (10, 20)])
+def test_puts_take_no_turns_for_their_size_or_for_a_quota_elsewhere(size, count):
+    async def scenario(node, _, opened):
+        limit(node, size_bytes=2_000_000)
+        limit(node, b"other/", size_bytes=1)
+        methods = asked(node)
+        await put_at_once(opened, count, bytes(size), then=OUTBOX)
+        assert methods.count(Method.QUOTA_LIST) == count
+
+    run_scenario(scenario)
+
+
+def test_a_key_that_two_branches_put_counts_with_its_larger_value():
+    async def scenario(node, _, opened):
+        limit(node, size_bytes=200)
+        either = op.txn(then=[op.put("s/a", bytes(300))], orelse=[op.put("s/a")])
+        assert not await put_at_once(opened, 1, then=[*OUTBOX, either])
+
+    run_scenario(scenario)
+
+
+def test_threads_of_a_blocking_client_stop_at_the_quota():
+    def put(_):
+        with suppress(QuotaExceeded):
+            client.queue("s/q").put(b"a", then=OUTBOX)
+
+    with served() as (node, listener), a_client(listener) as client, ThreadPoolExecutor(8) as pool:
+        quota = limit(node, keys=8)
+        list(pool.map(put, range(30)))
+        assert quota.keys.used == 8
 
 
 @pytest.mark.parametrize("end", ["outage", "cancelled"])

@@ -36,7 +36,7 @@ CROWD: Final = 256
 FREED_KEYS_MAX: Final = 128
 """How many keys of a range that `then` deletes count as freed. Only a read of their values shows their size."""
 
-type _Wire = Sequence[Sequence[Any]]
+type _Wire = list[list[Any]]
 """The operations of a transaction's branch, as they are sent."""
 
 
