@@ -7,7 +7,7 @@ to run steps, so a recipe is written once, and can be tested without a client.
 from __future__ import annotations
 
 import math
-from collections.abc import Generator, Sequence
+from collections.abc import Callable, Generator, Sequence
 from typing import Any, Final, NamedTuple
 
 from attrs import define, frozen
@@ -50,7 +50,11 @@ class AwaitChange:
     only_deletes: bool = False
     timeout_s: float = math.inf
     or_else: AwaitChange | None = None
-    """A second change that ends the wait too. It costs a second watch."""
+    """A further change that ends the wait too. It costs a further watch."""
+
+    def changes(self) -> list[AwaitChange]:
+        """Return all changes that end the wait."""
+        return [self] if self.or_else is None else [self, *self.or_else.changes()]
 
 
 @frozen
@@ -58,6 +62,13 @@ class Pause:
     """A step that makes a recipe sleep for `seconds`, usually before it retries a request."""
 
     seconds: float
+
+
+class AwaitWake:
+    """A step that makes a recipe sleep until another recipe of the same client calls `wake`."""
+
+    wake: Callable[[], object] = bool
+    """The runner sets this function when the sleep begins. A call before or after the sleep does nothing."""
 
 
 @define
@@ -70,7 +81,7 @@ class Reply[Answer]:
     (S20)."""
 
 
-type Steps[Outcome] = Generator[CallCluster | CallAll | AwaitChange | Pause, Any, Outcome]
+type Steps[Outcome] = Generator[CallCluster | CallAll | AwaitChange | AwaitWake | Pause, Any, Outcome]
 
 
 def call[Answer](request: Request[Answer], timeout: float | None = None) -> Steps[Reply[Answer]]:

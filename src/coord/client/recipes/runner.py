@@ -19,7 +19,7 @@ from coord.client.core.watch_state import WatchState
 from coord.client.driver import Driver
 from coord.client.recipes.outages import PAUSE_S, LimitWait
 from coord.client.requests import Request
-from coord.client.steps import RETRY_S, AwaitChange, CallAll, CallCluster, Pause, Reply, Steps, StepsTimeout
+from coord.client.steps import RETRY_S, AwaitChange, AwaitWake, CallAll, CallCluster, Pause, Reply, Steps, StepsTimeout
 from coord.client.steps import call as call_step
 from coord.errors import ApiError, ConnectionFailed, CoordError, ResourceExhausted
 from coord.loops.loop import Event
@@ -128,12 +128,16 @@ async def _telling_if_queued(sending: Awaitable[Call], wait: LockWait, tell: Cal
 
 
 async def _wait(
-    driver: Driver, step: AwaitChange | Pause, paused_s: float, before: Callable[[], object] | None = None
+    driver: Driver, step: AwaitChange | AwaitWake | Pause, paused_s: float, before: Callable[[], object] | None = None
 ) -> None:
     if before is not None:
         before()
     if isinstance(step, Pause):
         await driver.loop.sleep(max(step.seconds - paused_s, 0.0))
+    elif isinstance(step, AwaitWake):
+        woken = driver.loop.event()
+        step.wake = woken.set
+        await woken.wait()
     elif step.timeout_s == math.inf:
         await _await_change(driver, step)
     else:
@@ -171,8 +175,8 @@ async def _await_change(driver: Driver, step: AwaitChange) -> None:
 
     with driver.loop.scope() as either:
         async with driver.loop.nursery() as nursery:
-            nursery.start_soon(wait, step)
-            nursery.start_soon(wait, step.or_else)
+            for one in step.changes():
+                nursery.start_soon(wait, one)
     if errors:
         raise errors[0]
 
