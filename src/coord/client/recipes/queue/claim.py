@@ -15,8 +15,8 @@ from typing import ClassVar, Final, cast
 from attrs import define, evolve, field
 
 from coord.client import op, requests
+from coord.client.core.hand import Hand
 from coord.client.core.retry import is_at_limit, is_outage
-from coord.client.hand import Hand
 from coord.client.recipes.lease.deadline import LeaseDeadline, call_with_lease
 from coord.client.recipes.lease.keys import remove_key
 from coord.client.recipes.outages import PAUSE_S, WAIT_LOG, report_wait

@@ -7,7 +7,7 @@ from typing import Any, Final
 from attrs import evolve, frozen
 
 from coord.client import op, requests
-from coord.client.hand import Hand
+from coord.client.core.hand import Hand
 from coord.client.recipes.queue.memory import Ask, QueueState
 from coord.client.steps import Steps
 from coord.client.txn import mod_revision

@@ -7,8 +7,8 @@ from collections.abc import Callable
 from attrs import define, field
 
 from coord.client import requests
+from coord.client.core.hand import Hand
 from coord.client.core.retry import is_outage
-from coord.client.hand import Hand
 from coord.client.recipes.fenced_steps import Write
 from coord.client.recipes.outages import PAUSE_S, read_with_retry, report_wait
 from coord.client.recipes.queue.deal import next_item

@@ -13,7 +13,7 @@ from attrs import define, field
 
 from coord.client.admin import locks
 from coord.client.clock import Clock
-from coord.client.hand import Hand
+from coord.client.core.hand import Hand
 from coord.client.leader_clock import LeaderClock
 from coord.client.recipes.lease.deadline import LeaseDeadline
 from coord.client.requests import Request

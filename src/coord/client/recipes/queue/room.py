@@ -25,10 +25,10 @@ from coord.client.core.retry import is_outage
 from coord.client.responses import RangeResponse, TxnResponse
 from coord.client.steps import AwaitWake, CallAll, Steps, ask_once
 from coord.client.txn import Compare, Operation, create_revision
-from coord.protocol.queue_layout import END, FIRST
 from coord.limits import ALLOWANCE_WRITE_BYTES, QUOTA_ALLOWANCE_BYTES_MIN, QUOTA_ALLOWANCE_KEYS_MIN
 from coord.protocol.intervals import each_operation
 from coord.protocol.ops import Op
+from coord.protocol.queue_layout import END, FIRST
 from coord.types import AlarmType
 
 CROWD: Final = 256
