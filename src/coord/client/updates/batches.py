@@ -8,7 +8,7 @@ from __future__ import annotations
 import math
 from collections.abc import Hashable
 from copy import copy
-from typing import Any, Final
+from typing import Any
 
 from attrs import define, field
 
@@ -21,12 +21,6 @@ from coord.client.updates.turns import Seen, Turn
 from coord.errors import ClientClosed, OutcomeUnknown
 from coord.loops.loop import Event, Scope
 from coord.protocol.features import ADDS
-
-READ_EVERY: Final = 8
-"""Every so many turns, a compare-and-set starts from a read, although the client knows what it wrote last.
-
-A client that always wrote from its cached value would be a round trip ahead of its rivals. It would never lose a race,
-so it would never rest, and even rivals that are as near to the cluster would starve."""
 
 
 @define(eq=False)
@@ -150,14 +144,6 @@ class Batch[AnyShare: Share[Any]]:
     async def _take_turn(self) -> None:
         """Wait for a turn at the key, and make one write for the waiting shares."""
         raise NotImplementedError
-
-    def _guess(self, turn: Turn) -> Seen | None:
-        """Return what the key probably holds, or None if the turn must start with a read."""
-        assert turn.line is not None
-        # Without a connection, start with a read instead of writing from the cached value. If the outage lasts, the
-        # callers then get an error that guarantees that nothing was changed.
-        must_read = self.driver.core.active is None or turn.number % READ_EVERY == 0
-        return None if must_read else turn.line.guess(self.driver.now())
 
     def _suspects_outage(self) -> bool:
         core = self.driver.core
