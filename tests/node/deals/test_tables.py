@@ -13,9 +13,9 @@ from coord.limits import DEAL_HOLD_S_MAX, DEAL_KEYS_MAX, DEAL_VALUE_BYTES_MAX
 from coord.mvcc.slicing import run
 from coord.node.deals import oldest, stock, tables
 from coord.node.deals.tables import UNUSED_S, Caller, Tables
-from coord.protocol.deals import Ask, Dealt, Wanted
 from coord.protocol.ops import Op
-from coord.protocol.queue_layout import DELAY_S_MAX, Record, delayed_id, timed_id
+from coord.protocol.queues.deals import Ask, Dealt, Wanted
+from coord.protocol.queues.layout import DELAY_S_MAX, Record, delayed_id, timed_id
 from tests.mvcc.rig import Rig
 
 EPOCH_S = 1_800_000_000
@@ -361,10 +361,10 @@ def test_the_next_caller_gets_the_value_that_the_last_has_written(leader):
     assert third == [QUEUED]
 
 
-@pytest.mark.parametrize(("patience_s", "waits_s"), [(9, 1), (0.2, 0.2)])
-def test_an_unused_turn_ends_with_its_time_or_the_patience_of_the_next_caller(leader, patience_s, waits_s):
+@pytest.mark.parametrize(("turn_timeout_s", "waits_s"), [(9, 1), (0.2, 0.2)])
+def test_an_unused_turn_ends_with_its_time_or_the_timeout_of_the_next_caller(leader, turn_timeout_s, waits_s):
     leader.turn(b"k", hold_ms=1000)
-    second = leader.turn(b"k", patience_s=patience_s)
+    second = leader.turn(b"k", turn_timeout_s=turn_timeout_s)
     leader.settle(waits_s - 0.01)
     assert second == [QUEUED]
     leader.settle(0.02)

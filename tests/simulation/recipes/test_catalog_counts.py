@@ -21,7 +21,7 @@ from coord.errors import DeadlineExceeded, LockLost, PermissionDenied
 from coord.mvcc.index.key_index import KeyIndex
 from coord.observe.metrics import Metrics
 from coord.protocol.ops import Method
-from coord.protocol.queue_layout import delayed_id, timed_id
+from coord.protocol.queues.layout import delayed_id, timed_id
 from coord.server.monitoring import catalog_gauges, metrics
 from simulators.nodes.scenarios.safety import play
 from tests.simulation.recipes.test_jobs import succeed

@@ -15,7 +15,7 @@ from coord.client.driver import Driver
 from coord.codec import encode
 from coord.errors import FenceLost, InvalidArgument, LockLost, LockUnreachable, OutcomeUnknown, no_leader, no_space
 from coord.protocol.ops import Op
-from coord.protocol.queue_layout import due_time_s
+from coord.protocol.queues.layout import due_time_s
 from simulators.nodes.scenarios.safety import play
 from tests.simulation.recipes.test_jobs import on_a_node
 from tests.uninterrupted import uninterrupted

@@ -11,8 +11,8 @@ from coord.client.core.calls import LockWait
 from coord.client.requests import Request
 from coord.client.responses import Header
 from coord.limits import DEAL_HOLD_S_MAX
-from coord.protocol.deals import Wanted
 from coord.protocol.ops import Method
+from coord.protocol.queues.deals import Wanted
 
 _DEAL: Final = int(Method.DEAL)
 _SPARE: Final = 4

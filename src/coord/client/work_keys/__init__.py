@@ -1,6 +1,6 @@
 """How queues and jobs are stored as keys, and how to count them. Pure.
 
-Read `protocol/queue_layout.py` and `queue_keys.py` first for the keys of a queue, and `records.py` for those of a job.
+Read `protocol/queues/layout.py` and `queue_keys.py` first for the keys of a queue, and `records.py` for those of a job.
 `catalog.py` finds all queues and jobs in a cluster, and `queue_counts.py` and `job_status.py` summarize their state.
 
 The recipes write these keys, and each node reads them for its metrics. An imported module stays in a node's memory

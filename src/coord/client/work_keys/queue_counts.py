@@ -16,7 +16,7 @@ from coord.client.responses import RangeResponse, ranges_of
 from coord.client.steps import Steps, ask_once
 from coord.client.work_keys.queue_keys import get_oldest, oldest_of, returned_of
 from coord.errors import Compacted, PermissionDenied
-from coord.protocol.queue_layout import (
+from coord.protocol.queues.layout import (
     DELAY_S_MAX,
     DELAYED,
     END,

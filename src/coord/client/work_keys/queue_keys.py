@@ -1,4 +1,4 @@
-"""The compares, writes and reads of a queue's keys. Pure. `protocol/queue_layout.py` describes those keys."""
+"""The compares, writes and reads of a queue's keys. Pure. `protocol/queues/layout.py` describes those keys."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from coord.client import op
 from coord.client.requests import RangeOptions
 from coord.client.responses import RangeResponse
 from coord.client.txn import Compare, Operation, create_revision
-from coord.protocol.queue_layout import (
+from coord.protocol.queues.layout import (
     DELAY_S_MAX,
     HELD_ITEM,
     HELD_RECORD,

@@ -23,14 +23,14 @@ from coord.node.core.replies import reply_error, reply_value
 from coord.node.core.request import CallbackSink, Request
 from coord.node.deals.tables import Caller, Tables
 from coord.node.reads.reader import Reader
-from coord.protocol.deals import Ask, Dealt, Wanted
 from coord.protocol.peer.messages import Call
+from coord.protocol.queues.deals import Ask, Dealt, Wanted
 
 _AWAKE_S: Final = 1.0
 """An idle node sleeps through ticks for at most this long. It does not sleep if a table is due sooner."""
 _CLOCK_STEP_S: Final = 1.0
 """A change of the wall clock by more than this is a correction, after which all due times are judged again."""
-_PATIENCE_SHARE: Final = 0.25
+_TURN_TIMEOUT_SHARE: Final = 0.25
 """A caller waits for at most this share of its timeout for another one to use its turn."""
 
 
@@ -66,7 +66,7 @@ class Dealer(Part):
         if ask.wanted == Wanted.NOTHING:
             return
         timeout_s = call.timeout_ms / 1000
-        caller = Caller(ask, call.sender, partial(self._answer, call.id, reply), timeout_s * _PATIENCE_SHARE)
+        caller = Caller(ask, call.sender, partial(self._answer, call.id, reply), timeout_s * _TURN_TIMEOUT_SHARE)
         self._arriving[ask.hand] = caller
         now = self.reader.now = self.clock()
         request = Request(CallbackSink(Login(call.user), reply), call.id, now + timeout_s, call.method, call.arguments)

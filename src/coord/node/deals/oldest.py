@@ -10,7 +10,7 @@ from attrs import define, field
 from coord.mvcc.index.key_index import KeyIndex
 from coord.mvcc.index.sorted_keys import Search
 from coord.mvcc.slicing import Steps, slice_keys
-from coord.protocol.queue_layout import DELAYED, FIRST, gap_for, is_id
+from coord.protocol.queues.layout import DELAYED, FIRST, gap_for, is_id
 
 type Ranked = tuple[float, bytes]
 """A key, after the number by which it is ordered. For a waiting item, that is the create revision."""

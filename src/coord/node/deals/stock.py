@@ -1,4 +1,4 @@
-"""Knows which item of a queue is next. Pure. `protocol/queue_layout.py` describes the keys.
+"""Knows which item of a queue is next. Pure. `protocol/queues/layout.py` describes the keys.
 
 Items that came back from a claim go first, then retries whose delay is over, then the others in the order in which they
 joined the queue. The claims are read once. Waiting and delayed items are read a few at a time, from the front. After
@@ -21,7 +21,7 @@ from coord.mvcc.machine import StateMachine
 from coord.mvcc.records import VALUE, decode_record
 from coord.mvcc.slicing import Steps, slice_keys
 from coord.node.deals.oldest import FOUND_MAX, Oldest, Ranked
-from coord.protocol.queue_layout import (
+from coord.protocol.queues.layout import (
     DELAY_S_MAX,
     DELAYED,
     END,

@@ -25,7 +25,7 @@ from coord.mvcc.machine import StateMachine
 from coord.mvcc.records import VALUE, decode_record
 from coord.mvcc.slicing import Steps, slice_keys
 from coord.node.deals.stock import BUSY, Found, Stock
-from coord.protocol.deals import Ask, Dealt, Wanted
+from coord.protocol.queues.deals import Ask, Dealt, Wanted
 from coord.types import prefix_end
 
 _RESERVED_MAX: Final = 1_024
@@ -43,7 +43,7 @@ class Caller:
     ask: Ask
     member: int
     answer: Callable[[list[Any] | ApiError], None]
-    patience_s: float = inf
+    turn_timeout_s: float = inf
     """How long this caller waits for another one to use its turn."""
     tables: list[_Table] = field(factory=list)
     is_queued: bool = False
@@ -235,7 +235,7 @@ class _KeyTable(_Table):
     def step(self, now: float) -> bool:
         first = next(iter(self._waiting), None)
         if (holder := self._holder) is not None:
-            ends_at = min(holder.ends_at, holder.dealt_at + (first.patience_s if first else inf))
+            ends_at = min(holder.ends_at, holder.dealt_at + (first.turn_timeout_s if first else inf))
             if ends_at <= now:
                 self.all.remove(holder)
                 return True

@@ -25,9 +25,9 @@ from coord.node.deals.dealer import Dealer
 from coord.node.peers.links import Peers
 from coord.node.reads.reader import Reader
 from coord.node.watches.watch_broadcaster import WatchBroadcaster
-from coord.protocol.deals import Ask, Dealt, Wanted
 from coord.protocol.ops import Method
 from coord.protocol.peer.messages import Call, CallReply
+from coord.protocol.queues.deals import Ask, Dealt, Wanted
 from coord.protocol.requests import check_request
 
 _DEAL: Final = int(Method.DEAL)

@@ -28,7 +28,7 @@ from coord.errors import ApiError
 from coord.node.node import Node
 from coord.observe.metrics import Metrics
 from coord.protocol.intervals import prefix_interval
-from coord.protocol.queue_layout import DELAY_S_MAX, delayed_id
+from coord.protocol.queues.layout import DELAY_S_MAX, delayed_id
 from coord.server.own_requests import reply_of_own_node
 from coord.types import Revision
 

@@ -1,4 +1,4 @@
-// The card with the item counts of each queue. protocol/queue_layout.py defines the keys of a queue, and
+// The card with the item counts of each queue. protocol/queues/layout.py defines the keys of a queue, and
 // queue_counts.py counts them in the same way.
 
 import { keyOf, nameOf, queues, readEach } from "../page/catalog.js";

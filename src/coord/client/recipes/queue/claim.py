@@ -42,7 +42,7 @@ from coord.errors import (
     Unavailable,
 )
 from coord.protocol.locks import LockKind
-from coord.protocol.queue_layout import (
+from coord.protocol.queues.layout import (
     ERROR_BYTES_MAX,
     HELD_ITEM,
     HELD_OWNER,

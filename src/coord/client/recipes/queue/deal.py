@@ -13,8 +13,8 @@ from coord.client.steps import Steps
 from coord.client.txn import mod_revision
 from coord.errors import Unavailable, Unimplemented
 from coord.limits import DEAL_KEYS_MAX
-from coord.protocol.deals import Dealt, Wanted
-from coord.protocol.queue_layout import HELD_ITEM, HELD_OWNER, Record, id_of, record_of
+from coord.protocol.queues.deals import Dealt, Wanted
+from coord.protocol.queues.layout import HELD_ITEM, HELD_OWNER, Record, id_of, record_of
 from coord.types import KeyValue, LeaseId
 
 TOO_OLD: Final = (

@@ -20,7 +20,7 @@ from coord.client.requests import Request
 from coord.client.steps import Steps
 from coord.client.work_keys.catalog import declare_queue
 from coord.errors import PermissionDenied
-from coord.protocol.queue_layout import HELD_OWNER, SET_ASIDE, delayed_id, timed_id
+from coord.protocol.queues.layout import HELD_OWNER, SET_ASIDE, delayed_id, timed_id
 
 type Ask = Callable[[Request[Any]], Steps[Any]]
 """A function that sends a request and returns its response. It is a parameter, because callers differ in how they retry

@@ -18,7 +18,7 @@ from coord.errors import (
     AnswerGone,
     FenceLost,
 )
-from coord.protocol.queue_layout import ERROR_BYTES_MAX, Record
+from coord.protocol.queues.layout import ERROR_BYTES_MAX, Record
 
 _PADDED_FROM_BYTES: Final = 2048
 

@@ -28,7 +28,7 @@ from coord.client.txn import Compare, Operation, create_revision
 from coord.limits import ALLOWANCE_WRITE_BYTES, QUOTA_ALLOWANCE_BYTES_MIN, QUOTA_ALLOWANCE_KEYS_MIN
 from coord.protocol.intervals import each_operation
 from coord.protocol.ops import Op
-from coord.protocol.queue_layout import END, FIRST
+from coord.protocol.queues.layout import END, FIRST
 from coord.types import AlarmType
 
 CROWD: Final = 256

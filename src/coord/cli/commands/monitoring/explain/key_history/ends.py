@@ -24,7 +24,7 @@ from coord.mvcc.leases.table import LockNote
 from coord.mvcc.locks.lock_rules import is_user_agent
 from coord.protocol.authors import EXPIRY, REVOKE, WRITE
 from coord.protocol.locks import prefix_of
-from coord.protocol.queue_layout import HELD_OWNER
+from coord.protocol.queues.layout import HELD_OWNER
 from coord.types import KeyValue, program_of
 
 LOSSES_SHOWN: Final = 5

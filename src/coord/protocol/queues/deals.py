@@ -13,7 +13,7 @@ from coord.errors import InvalidArgument
 from coord.limits import DEAL_KEYS_MAX, KIB
 from coord.protocol.intervals import Interval, interval
 from coord.protocol.locks import LockState
-from coord.protocol.queue_layout import DELAYED, END, FIRST, HELD_ITEM, HELD_OWNER, HELD_RECORD, RECORDS
+from coord.protocol.queues.layout import DELAYED, END, FIRST, HELD_ITEM, HELD_OWNER, HELD_RECORD, RECORDS
 from coord.types import prefix_end
 
 _SEARCHED: Final = (
