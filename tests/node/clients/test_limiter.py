@@ -741,3 +741,23 @@ def test_a_write_is_refused_if_its_login_has_ended_while_it_waited() -> None:
         assert await team.root.get("late") is None
 
     play(scenario, requests_per_s=2)
+
+
+@pytest.mark.parametrize("watches", [1, 4])
+def test_idle_workers_leave_the_requests_to_the_rest_of_their_program(watches: int) -> None:
+    async def get_soon(team: Team) -> None:
+        is_done, took_s = await timed(team.ann.get, "k")
+        assert is_done
+        assert took_s < 0.3
+
+    async def scenario(team: Team) -> None:
+        async with trio.open_nursery() as workers:
+            for number in range(200):
+                workers.start_soon(team.ann.queue(f"q{number % 4}").get)
+            await trio.sleep(3)
+            await get_soon(team)
+            workers.cancel_scope.cancel()
+        await trio.sleep(0.05)
+        await get_soon(team)
+
+    play(scenario, requests_per_s=20, watches=watches)

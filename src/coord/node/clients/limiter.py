@@ -50,6 +50,7 @@ from coord.node.core.sink import ClientSink
 from coord.node.core.slow_requests import client_of
 from coord.protocol.access.user_limits import NO_LIMITS, Limits, limit_text
 from coord.protocol.check import check_write
+from coord.protocol.deals import Wanted
 from coord.protocol.id_run import Ids
 from coord.protocol.intervals import Interval, each_operation, interval
 from coord.protocol.ops import Method, Op
@@ -314,7 +315,7 @@ class Limiter(Part):
         """Return True if a request other than a write may proceed now. Otherwise it is queued here, or refused."""
         if method == Method.CANCEL and arguments:
             self._cancel(sink, arguments[0])
-        if method in _FREE:
+        if method in _FREE or (method == Method.DEAL and arguments[:1] == [Wanted.NOTHING]):
             return True
         account = self._account(sink.login.name)
         request = _Request(sink, request_id, timeout_ms, method, arguments)
@@ -323,6 +324,12 @@ class Limiter(Part):
             # exceeded limit tells the user to make that query.
             return True
         return self._admit(account, request)
+
+    def refund_wait(self, user: str) -> None:
+        """Give back the token of a request that only waits for an item, so that idle workers use up no limit."""
+        if (account := self.accounts.get(user)) is not None:
+            account.requests.tokens += 1
+            account.taken[0] = max(account.taken[0] - 1, 0)
 
     def keeps_lock_note(self, sink: Sink, request_id: int, permits: int, is_election: bool) -> bool:
         """If the rate limiter is delaying the put `request_id`, attach the lock's details to it, and return True.

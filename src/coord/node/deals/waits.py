@@ -63,6 +63,8 @@ class DealWaits(Part):
     reader: Reader
     peers: Peers
     watches: WatchBroadcaster
+    refund: Callable[[str], None]
+    """Takes a request off the count for a user's limit."""
     ending: deque[tuple[_Wait, Callable[[_Wait], None]]] = field(factory=deque)
     """Requests to end in the next turns, and how. Ending many at once would stall the loop."""
     _clients: dict[Sink, _Client] = field(factory=dict)
@@ -203,8 +205,9 @@ class DealWaits(Part):
         self.outbox.reply(wait.request.sink, reply_value(wait.request.request_id, revision, result))
 
     def _count(self, wait: _Wait) -> bool:
-        """Count a wait for a queue among its user's watches. Return False if the user's limit refuses that."""
+        """Count a wait for a queue among its user's watches, and not its requests. Return False if it is refused."""
         client = wait.client
+        self.refund(client.user)
         (prefix,) = wait.ask.keys
         if prefix not in client.queues:
             try:
