@@ -289,6 +289,21 @@ def test_an_item_that_is_not_taken_in_time_is_dealt_again(leader, hold_ms, held_
     assert [key_of(first)] == [key_of(second)] == keys
 
 
+def test_many_frozen_clients_delay_an_item_only_a_few_times(leader):
+    for client in range(80):
+        leader.ask(client=client)
+    live = leader.ask(client=80)
+    keys = leader.put()
+    for after_s in (0, 0.5, 0.5, 0.5):
+        leader.settle(after_s)
+    assert [key_of(live)] == keys
+    leader.write(deletes=keys)
+    callers = [leader.ask(client=client) for client in range(100, 103)]
+    leader.put(2)
+    leader.settle()
+    assert is_granted(*callers).count(True) < 3, "once an item is taken, nobody races"
+
+
 def test_an_item_that_is_given_back_goes_on_at_once_and_keeps_its_place(leader):
     keys = leader.put(3)
     assert [key_of(leader.ask(hand=50)) for _ in range(2)] == keys[:1] * 2

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections import OrderedDict
 from collections.abc import Callable
 from heapq import heappop, heappush
-from itertools import count
+from itertools import count, islice
 from math import inf
 from typing import Any, Final
 
@@ -90,6 +90,8 @@ class _QueueTable(_Table):
     _reserved: OrderedDict[bytes, Caller] = field(factory=OrderedDict)
     _returning: list[bytes] = field(factory=list)
     """The items that go back into the stock before the next deal."""
+    _misses: int = 0
+    """How many reservations have run out since a worker last took an item."""
 
     def __attrs_post_init__(self) -> None:
         self.read_again()
@@ -125,11 +127,13 @@ class _QueueTable(_Table):
 
     def follow(self, key: bytes) -> None:
         if (caller := self._reserved.pop(key, None)) is not None:
+            self._misses = 0
             self.all.remove(caller)
         self.stock.follow(key)
 
     def step(self, now: float) -> bool:
         if self._reserved and (oldest := next(iter(self._reserved.values()))).ends_at <= now:
+            self._misses += 1
             self.all.remove(oldest)
         elif self._hurried:
             self._serve_hurried(next(iter(self._hurried)), now)
@@ -183,7 +187,13 @@ class _QueueTable(_Table):
         caller.item = found.key
         self._reserved[found.key] = caller
         (item,) = self.all.pairs([found.key])
-        self.all.grant(caller, now, [_GRANTED, found.key[len(self.key) :], item, found.record])
+        result = [_GRANTED, found.key[len(self.key) :], item, found.record]
+        self.all.grant(caller, now, result)
+        # A frozen host may have many connections. So that each does not delay the item in turn, ever more of them race.
+        if self._misses > 1:
+            for client, callers in list(islice(self._clients.items(), 4 ** min(self._misses, 4))):
+                self._clients.move_to_end(client)
+                self.all.end(next(iter(callers)), result)
 
     def _serve_stale(self, caller: Caller, owner: bytes = b"") -> bool:
         """Give a caller left-over keys to delete, and return whether there are any.
