@@ -8,9 +8,11 @@ import pytest
 import trio
 
 from coord import DELETE, op, version
+from coord.client.hand import Hand
 from coord.client.updates.aio import Updates
 from coord.client.updates.turns import IDLE_LINES_MAX, TURN_S, Lines, Seen, Turn
 from coord.errors import AnswerGone, DeadlineExceeded, OutcomeUnknown
+from coord.protocol.deals import Wanted
 from tests.client.updates.rig import add_one, before_write, delay, gather, is_tidy, requests_of, scenario
 
 
@@ -182,6 +184,25 @@ async def test_after_a_lost_race_the_winner_asks_for_a_turn_before_its_next_writ
     made = requests_of(client)
     await gather(*[partial(client.update, "n", add_one)] * 3)
     assert made == ["deal", "txn"] * 3
+
+
+@scenario(2)
+async def test_a_quick_update_does_not_time_out_behind_slow_ones(node, network, client, other):
+    async with trio.open_nursery() as slow:
+
+        async def lose_and_be_passed():
+            await other.put("n", b"5")
+            for number in range(1, 10):
+                ask = Hand(number, other._driver.hint).ask(Wanted.TURN, [b"n"], [], 0, 2)
+                slow.start_soon(other._driver.send, ask, 60)
+            await trio.sleep(0.01)
+
+        before_write(client, 1, lose_and_be_passed)
+        began = trio.current_time()
+        await client.update("n", add_one, timeout=1)
+        assert trio.current_time() - began > 0.5
+        slow.cancel_scope.cancel()
+    assert (await client.get("n")).value == b"6"
 
 
 @scenario()
