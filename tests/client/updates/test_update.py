@@ -8,11 +8,11 @@ import pytest
 import trio
 
 from coord import DELETE, op, version
-from coord.client.hand import Hand
+from coord.client.core.hand import Hand
 from coord.client.updates.aio import Updates
 from coord.client.updates.turns import IDLE_LINES_MAX, TURN_S, Lines, Seen, Turn
 from coord.errors import AnswerGone, DeadlineExceeded, OutcomeUnknown
-from coord.protocol.deals import Wanted
+from coord.protocol.queues.deals import Wanted
 from tests.client.updates.rig import add_one, before_write, delay, gather, is_tidy, requests_of, scenario
 
 

@@ -50,10 +50,10 @@ from coord.node.core.sink import ClientSink
 from coord.node.core.slow_requests import client_of
 from coord.protocol.access.user_limits import NO_LIMITS, Limits, limit_text
 from coord.protocol.check import check_write
-from coord.protocol.deals import Wanted
 from coord.protocol.id_run import Ids
 from coord.protocol.intervals import Interval, each_operation, interval
 from coord.protocol.ops import Method, Op
+from coord.protocol.queues.deals import Wanted
 from coord.protocol.requests import Trait, methods_with
 from coord.protocol.write_batches import is_run, writes_of
 
