@@ -386,13 +386,18 @@ def test_an_unused_turn_ends_with_its_time_or_the_timeout_of_the_next_caller(lea
     assert is_granted(second) == [True]
 
 
-def test_a_caller_with_several_keys_gets_all_at_once_and_is_not_passed(leader):
-    callers = [leader.turn(*keys) for keys in ([b"a"], [b"b", b"a"], [b"b"], [b"c"])]
-    assert is_granted(*callers) == [True, False, False, True]
-    for granted in ([True, True, False, True], [True] * 4):
+def test_a_caller_with_several_keys_gets_all_at_once_and_is_passed_only_a_few_times(leader):
+    leader.turn(b"a", hold_ms=1000)
+    both = leader.turn(b"b", b"a")
+    later = [leader.turn(b"b") for _ in range(20)]
+    for _ in later:
+        leader.write([b"b"])
+        leader.settle()
+    assert is_granted(both, *later) == [False] + [True] * 16 + [False] * 4
+    for granted in ([True, False], [True, True]):
         leader.write([b"a"])
         leader.settle()
-        assert is_granted(*callers) == granted
+        assert is_granted(both, later[16]) == granted
 
 
 @pytest.mark.parametrize(

@@ -30,6 +30,7 @@ from coord.types import prefix_end
 
 _RESERVED_MAX: Final = 1_024
 """The most items of one queue that are dealt and not yet taken. Each search has to read past them."""
+_PASSES_MAX: Final = 16
 _UNUSED_QUEUES_MAX: Final = 1_024
 UNUSED_S: Final = 10.0
 """A queue's table is kept this long without callers, so that busy workers do not have all claims read again."""
@@ -49,6 +50,8 @@ class Caller:
     is_queued: bool = False
     dealt_at: float = inf
     item: bytes = b""
+    passes: int = 0
+    """How often a later caller has got a turn for which this one was first."""
 
     @property
     def ends_at(self) -> float:
@@ -222,7 +225,8 @@ class _KeyTable(_Table):
     """The callers that want a turn at `key`, in the order of their arrival.
 
     A caller joins the tables of all its keys at once. All tables then have the same order, so no two callers wait for
-    each other.
+    each other. While the first caller waits at another key, a few later ones may pass it. Otherwise callers with
+    overlapping keys would form one chain, and write one at a time.
     """
 
     _waiting: OrderedDict[Caller, None] = field(factory=OrderedDict)
@@ -252,26 +256,32 @@ class _KeyTable(_Table):
             self.all.wake(self, ends_at)
         elif first is None:
             self.all.close(self)
-        elif all(isinstance(table, _KeyTable) and table._is_free_for(first) for table in first.tables):
-            self._grant(first, now)
+        elif ready := next(filter(_may_have_turn, islice(self._waiting, _PASSES_MAX)), None):
+            self._grant(ready, now)
             return True
         if not self._new:
             return False
         self.all.tell_queued(self._new.popitem(last=False)[0])
         return True
 
-    def _is_free_for(self, caller: Caller) -> bool:
-        return self._holder is None and next(iter(self._waiting)) is caller
+    def is_free_for(self, caller: Caller) -> bool:
+        first = next(iter(self._waiting))
+        return self._holder is None and (first is caller or first.passes < _PASSES_MAX)
 
     def _grant(self, caller: Caller, now: float) -> None:
         has_rivals = caller.is_queued
         for table in caller.tables:
             assert isinstance(table, _KeyTable)
+            next(iter(table._waiting)).passes += 1
             table.leave(caller)
             table._holder = caller
             has_rivals |= bool(table._waiting)
             self.all.due[table] = None
         self.all.grant(caller, now, [_GRANTED, has_rivals, self.all.pairs(caller.ask.keys + caller.ask.others)])
+
+
+def _may_have_turn(caller: Caller) -> bool:
+    return all(isinstance(table, _KeyTable) and table.is_free_for(caller) for table in caller.tables)
 
 
 @define(eq=False, repr=False)
