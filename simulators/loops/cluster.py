@@ -20,7 +20,9 @@ from coord.errors import ApiError, OutcomeUnknown, PermissionDenied, no_leader
 from coord.mvcc.apply_result import ApplyResult
 from coord.mvcc.machine import StateMachine
 from coord.mvcc.slicing import run
+from coord.node.deals.tables import Caller, Tables
 from coord.protocol import server_protocol as protocol
+from coord.protocol.deals import Ask, Dealt, Wanted
 from coord.protocol.entries import Frame, Member, WritesHeader, encode_entry, encode_writes
 from coord.protocol.locks import LockState, LockWait
 from coord.protocol.ops import EntryKind, Method, Notification, Op, Resolved, ServerMessage
@@ -60,9 +62,11 @@ class Cluster:
     mode: Mode = Mode.SERVING
     lease_ends: dict[int, float] = field(factory=dict)
     """When each lease ends."""
+    tables: Tables = field(init=False)
     _leases_granted: int = 0
 
     def __attrs_post_init__(self) -> None:
+        self.tables = Tables(self.machine, self.now)
         self.apply(encode_entry(EntryKind.CLUSTER, None, encode([CLUSTER, self.clients_max, [_MEMBER._to_wire()]])))
 
     def apply(self, entry: bytes) -> ApplyResult:
@@ -77,7 +81,15 @@ class Cluster:
             self.history.append((revision, events))
             for connection in tuple(self.connections):
                 connection.notify(revision, events)
+        run(self.tables.follow(applied))
+        self.deal()
         return applied
+
+    def deal(self) -> None:
+        """End the reservations whose time is over, and answer the callers for which an item or a turn is free."""
+        self.tables.expire(self.now())
+        while self.tables.due:
+            self.tables.step(self.now())
 
     def write(self, client: int, low: int, body: bytes, writes: Sequence[Any]) -> list[tuple[int, bool, bytes]]:
         """Apply a frame of writes, and return their answers."""
@@ -154,6 +166,8 @@ class Connection:
     watches: dict[int, list[Any]] = field(factory=dict)
     _waits: dict[int, LockWait] = field(factory=dict)
     """The contenders that are queued, by the id of their request."""
+    _hands: dict[int, int] = field(factory=dict)
+    """The hands that wait for a deal, by the id of their request."""
     _replies: list[list[Any]] = field(factory=list)
 
     def open(self) -> None:
@@ -162,8 +176,10 @@ class Connection:
         self.send(protocol.hello(CLUSTER, self.member_id, f"n{self.member_id}", __version__, 1 << 20, OPS_MAX))
 
     def close(self) -> None:
-        """Forget the connection and its watches."""
+        """Forget the connection and its watches and waits."""
         self.cluster.connections.remove(self)
+        for number in tuple(self._hands):
+            self._withdraw(number)
 
     def receive(self, data: bytes) -> None:
         """Do what a message asks for."""
@@ -202,6 +218,7 @@ class Connection:
         revision = self.cluster.machine.revision
         if method == Method.CANCEL:
             self._waits.pop(arguments[0], None)
+            self._withdraw(arguments[0])
             return
         if method == Method.WATCH_CANCEL:
             self.watches.pop(arguments[0], None)
@@ -217,6 +234,8 @@ class Connection:
                 self._notify_watch(watch_id, past, events)
         elif method == Method.LOCK_WAIT:
             self._wait(number, LockWait(*arguments))
+        elif method == Method.DEAL:
+            self._deal(number, Ask(*arguments)._replace(connection=id(self)))
         elif method == Method.WATCH_PROGRESS:
             self._replies.append([number, revision, revision])
         else:
@@ -224,6 +243,28 @@ class Connection:
                 self._replies.append([number, revision, cluster.read(method, arguments)])
             except ApiError as error:
                 self._replies.append([number, revision, None, error._to_wire()])
+
+    def _deal(self, number: int, ask: Ask) -> None:
+        def answer(result: list[Any] | ApiError) -> None:
+            assert not isinstance(result, ApiError), result
+            if number in self._hands:
+                if result[0] != Dealt.QUEUED:
+                    del self._hands[number]
+                self._replies.append([number, cluster.machine.revision, result])
+                self._flush()
+
+        cluster = self.cluster
+        cluster.tables.give_up(ask.hand)
+        if ask.wanted == Wanted.NOTHING:
+            self._replies.append([number, cluster.machine.revision, None])
+        else:
+            self._hands[number] = ask.hand
+            cluster.tables.add(Caller(ask, self.member_id, answer))
+        cluster.deal()
+
+    def _withdraw(self, number: int) -> None:
+        if (hand := self._hands.pop(number, None)) is not None:
+            self.cluster.tables.give_up(hand)
 
     def _wait(self, number: int, wait: LockWait) -> None:
         state = self.cluster.lock_state(wait)

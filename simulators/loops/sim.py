@@ -134,7 +134,7 @@ async def _play(report: Report, trace: Trace) -> None:
         network = Network(cluster, servers, fork(randomness), tuple(f"n{index + 1}:1" for index in range(plan.nodes)))
         world = World(plan.on, virtual, cluster, network, fork(randomness), trace)
         call_log = CallLog()
-        servers.start_soon(_expire_leases, cluster)
+        servers.start_soon(_expire, cluster)
         uses = LockUses(
             world,
             has_key=lambda lease, key: key in cluster.machine.lease_keys(LeaseId(lease)),
@@ -177,11 +177,12 @@ async def _inject_faults(world: World, plan: Plan) -> None:
     world.over.set()
 
 
-async def _expire_leases(cluster: Cluster) -> None:
+async def _expire(cluster: Cluster) -> None:
     loop = current_loop()
     while True:
         await loop.sleep(0.25)
         cluster.expire(loop.now())
+        cluster.deal()
 
 
 # ---- verdict
