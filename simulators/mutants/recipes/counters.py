@@ -68,8 +68,8 @@ MUTANTS: Final = (
         "take a failed update_together whose answer is gone for a success",
         "S18",
         "coord.client.methods",
-        "error.details[0], error.details[1], False",
-        "error.details[0], True, False",
+        "error.details[0], error.details[1], None",
+        "error.details[0], True, None",
     ),
     _mutant(
         "sweep a bucket that is not full yet",

@@ -38,12 +38,9 @@ MUTANTS: Final = (
         "claim an item that has an owner",
         "recipes",
         (
-            Patch(
-                "coord.client.work_keys.queue_keys",
-                "for kv in owners.kvs if kv.lease}\n    found",
-                "for kv in ()}\n    found",
-            ),
-            Patch("coord.client.recipes.queue.head", " or prefix + item.owner in owned", ""),
+            Patch("coord.node.deals.stock", "if owner := self._owners.get(state[MOD]):", "if owner := None:"),
+            Patch("coord.node.deals.stock", "if blocker := self._blocker_of(found):", "if blocker := None:"),
+            Patch("coord.node.deals.tables", "if self._serve_stale(caller, found.owner):", "if False:"),
             Patch("coord.client.recipes.queue.claim", ", create_revision(prefix + item.owner) == 0]", "]"),
         ),
         12,
@@ -94,7 +91,7 @@ MUTANTS: Final = (
         "S51",
         (
             Patch(
-                "coord.client.recipes.queue.head",
+                "coord.client.recipes.queue.deal",
                 "self.record.first_id.encode()",
                 "b'%x' % self.kv.mod_revision",
             ),
