@@ -17,7 +17,8 @@ import coord
 from coord.errors import CoordError, RunFailed
 from coord.testing.cluster import Cluster
 from simulators.programs.beliefs import Belief, Observer, Owned
-from simulators.programs.recipe_programs import EFFECT, QUEUE, TTL_S
+from simulators.programs.deals import OLD, QUEUE, Deals
+from simulators.programs.recipe_programs import EFFECT, TTL_S
 
 NAMES: Final = tuple(f"shard-{number}" for number in range(7))
 NEW_NAME: Final = "shard-7"
@@ -111,6 +112,7 @@ class JobProgram:
 
     cluster: Cluster
     observer: JobObserver
+    deals: Deals
     randomness: random.Random
     run: str
 
@@ -120,12 +122,14 @@ class JobProgram:
         while not self.observer.is_over:
             with suppress(CoordError):
                 async with (
-                    self.cluster.client(timeout=self.randomness.choice((1.0, 4.0))) as client,
+                    self.cluster.client(
+                        endpoints=self.deals.endpoints(), timeout=self.randomness.choice((1.0, 4.0))
+                    ) as client,
                     client.session(ttl=TTL_S) as session,
                     trio.open_nursery() as nursery,
                 ):
                     jobs = self._once, self._tick, self._moved
-                    claims = self._claim, self._claim, self._claim_in_own_session
+                    claims = self._claim, self._claim, self._claim_in_own_session, self._claim_as_2_0
                     for step in (*jobs, self._put, *claims, self._share):
                         nursery.start_soon(self._repeat, step, client, session)
                     while not (session.is_lost or self.observer.is_over):  # noqa: ASYNC110
@@ -196,7 +200,7 @@ class JobProgram:
             self.observer.happened["calls beside another schedule"] += len(self.observer.schedules) > 1
 
     async def _put(self, client: coord.Client, _: coord.Session) -> None:
-        # Several items at once make the claims of a client share a read.
+        # Several items at once make the leader deal to several claims of a client.
         for _item in range(0 if self.observer.is_calm else self.randomness.choice((1, 1, 3))):
             item = b"item %d" % len(self.observer.put)
             self.observer.put[item] = False
@@ -208,15 +212,24 @@ class JobProgram:
     async def _claim(self, client: coord.Client, session: coord.Session) -> None:
         delay_s = self.randomness.choice(DELAYS_S)
         wait = self.randomness.choice(WAITS_S)
-        async with client.queue(QUEUE).claim(session, attempts=ATTEMPTS, wait=wait, retry_delays=[delay_s]) as item:
-            work = item.value.decode()
-            with self.observer.owning(item, work, "item", self.run, session):
-                try:
-                    await self._work(work, min(item.attempt, ATTEMPTS) + self.observer.stopped[work])
-                except trio.Cancelled:
-                    self.observer.stopped[work] += 1
-                    raise
-        self.observer.succeed(item.value.decode())
+        with self.deals.wait() as waiting:
+            async with client.queue(QUEUE).claim(session, attempts=ATTEMPTS, wait=wait, retry_delays=[delay_s]) as item:
+                waiting.is_over = True
+                work = item.value.decode()
+                with self.observer.owning(item, work, "item", self.run, session):
+                    try:
+                        await self._work(work, min(item.attempt, ATTEMPTS) + self.observer.stopped[work])
+                    except trio.Cancelled:
+                        self.observer.stopped[work] += 1
+                        raise
+            self.observer.succeed(work)
+
+    async def _claim_as_2_0(self, client: coord.Client, _: coord.Session) -> None:
+        if self.deals.has(OLD):
+            async with self.deals.claim_as_2_0(client, TTL_S) as item:
+                with self.observer.owning(item, work := item.value.decode(), "item", self.run, item.session):
+                    await self._work(work, 1)
+            self.observer.succeed(work)
 
     async def _claim_in_own_session(self, client: coord.Client, _: coord.Session) -> None:
         async with client.session(ttl=TTL_S) as session:

@@ -4,7 +4,7 @@
     python -m simulators.programs.job_sim --seeds 0:100
 
 Some hosts have a wrong date, and the callers of one job differ in schedule and time zone. Seeds also draw reverts,
-imports, copied owners and a full store (`job_operator`).
+imports, copied owners and a full store (`job_operator`), and lost deals and workers of release 2.0 (`deals`).
 
 A run fails in these cases:
 
@@ -12,11 +12,13 @@ A run fails in these cases:
 - a recorded success is repeated, or work counts as done that nobody finished
 - an item is lost, has too many attempts, or begins before its delay is over (S50)
 - after the faults, the queue is not emptied, jobs do not run, or the partitions are not even
+- after the faults, a worker goes on waiting beside a free item
 - the same, with new sessions in a full store (S16), or beside copies of earlier owners (S51)
 """
 
 from __future__ import annotations
 
+import math
 import random
 import sys
 from collections.abc import Callable
@@ -29,14 +31,14 @@ import trio
 from coord.client.client import Client
 from coord.errors import CoordError
 from coord.testing.checks.history import History
-from coord.testing.cluster import Cluster, open_cluster
+from coord.testing.cluster import open_cluster
 from coord.testing.deterministic import Trace, fork, run_traced
 from simulators.nodes.convergence import converge
 from simulators.nodes.faults import Nemesis
 from simulators.nodes.workloads.clients import World
+from simulators.programs.deals import EVENTS, QUEUE, Deals, open_deals
 from simulators.programs.job_operator import FEATURES, FORCED, FULL_STORE, Operator
 from simulators.programs.job_programs import NAMES, NEW_NAME, TICK, JobObserver, JobProgram, unix_time
-from simulators.programs.recipe_programs import QUEUE
 from simulators.programs.recipe_sim import (
     ALL_FAULTS,
     COVERAGE_SEEDS,
@@ -65,6 +67,7 @@ MUST_HAPPEN: Final = (
     "import",
     "copy of owners",
     FULL_STORE,
+    *EVENTS,
 )
 
 
@@ -96,14 +99,15 @@ async def _play(report: Report, trace: Trace, features: tuple[str, ...]) -> None
     randomness = random.Random(plan.seed)
     async with (
         open_cluster(3, seed=plan.seed, trace=trace, founds_newest=False, **plan.options) as cluster,
+        open_deals(cluster, plan.seed, math.inf) as deals,
         trio.open_nursery() as nursery,
     ):
         async with cluster.client("operator") as client:
             await client.set_cluster_version()
         operator = Operator(cluster, observer, fork(randomness), features)
-        ends_at = trio.current_time() + plan.seconds
+        ends_at = deals.ends_at = trio.current_time() + plan.seconds
         for index in range(plan.programs):
-            nursery.start_soon(_supervise, cluster, observer, fork(randomness), f"p{index}")
+            nursery.start_soon(_supervise, deals, observer, fork(randomness), f"p{index}")
         faults = {name: ALL_FAULTS[name] for name in plan.faults}
         async with trio.open_nursery() as operating:
             operating.start_soon(operator.run)
@@ -115,6 +119,7 @@ async def _play(report: Report, trace: Trace, features: tuple[str, ...]) -> None
         async with cluster.client("checker") as client:
             if FULL_STORE in features:
                 await _start_in_full_store(client, operator)
+            deals.nursery.start_soon(deals.check_waits)
             runs_before = observer.happened["job owned"]
             await cluster.advance(QUIET_S)
             for _ in range(SETTLES_WITHIN_S):
@@ -125,8 +130,8 @@ async def _play(report: Report, trace: Trace, features: tuple[str, ...]) -> None
             await check_effects(report, client)
             await _check_bound(report, client)
         observer.over.set()
-    report.found += observer.violations
-    report.happened = observer.happened
+    report.found += observer.violations + deals.found
+    report.happened = observer.happened + deals.happened
 
 
 async def _start_in_full_store(client: Client, operator: Operator) -> None:
@@ -155,11 +160,12 @@ async def _check_bound(report: Report, client: Client) -> None:
         report.found.append(f"the present period is refused: {error}")
 
 
-async def _supervise(cluster: Cluster, observer: JobObserver, randomness: random.Random, name: str) -> None:
+async def _supervise(deals: Deals, observer: JobObserver, randomness: random.Random, name: str) -> None:
     """Run a program, and start it again after it was killed."""
+    cluster = deals.cluster
     while not observer.is_over:
         run = observer.running[name] = f"{name}@{trio.current_time():.1f}"
-        await cluster.launch(name, JobProgram(cluster, observer, fork(randomness), run).main).ended.wait()
+        await cluster.launch(name, JobProgram(cluster, observer, deals, fork(randomness), run).main).ended.wait()
         del observer.running[name]
         await trio.sleep(0.5)
 
