@@ -64,6 +64,7 @@ QUICK = {
     "simulators.mutants.progress": ("be ready by a round that is not applied",),
     "simulators.mutants.slow_disks": ("hand over after one slow write", "begin a new term while votes are synced"),
     "simulators.mutants.recipes.counters": ("add to a bucket that another client has emptied",),
+    "simulators.mutants.recipes.deals": ("give a turn without ReadIndex", "keep the waits for items at a new leader"),
     "simulators.mutants.recipes.jobs": ("delete an item after an error",),
     "simulators.mutants.recipes.producers": ("take a used id for a false condition",),
     "simulators.mutants.scripted": (
