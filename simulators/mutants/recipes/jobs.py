@@ -6,6 +6,9 @@ from typing import Final
 
 from simulators.mutants.hunt import Mutant, Patch, SeedResult
 
+_SHORT: Final = "short"
+"""Any setting shortens the plan. This one names no feature of the operator."""
+
 
 def _mutant(name: str, finds: str, module: str, old: str, new: str, rule: str = "recipes", setting: str = "") -> Mutant:
     return Mutant(name, rule, (Patch(f"coord.client.recipes.{module}", old, new),), 12, 1, finds, setting)
@@ -33,7 +36,7 @@ MUTANTS: Final = (
         "None and self.job.at_most_once",
         "None and False",
     ),
-    _mutant("delete an item after an error", "is lost", "queue.claim", "if error is None:", "if True:"),
+    _mutant("delete an item after an error", "is lost", "queue.claim", "if error is None:", "if True:", setting=_SHORT),
     Mutant(
         "claim an item that has an owner",
         "recipes",
@@ -46,6 +49,7 @@ MUTANTS: Final = (
         12,
         1,
         "owns item",
+        _SHORT,
     ),
     _mutant(
         "free a partition before its work has ended",
