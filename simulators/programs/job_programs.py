@@ -76,7 +76,7 @@ class JobObserver(Observer):
     @contextmanager
     def owning(self, owned: Owned, name: str, kind: str, run: str, session: coord.Session) -> Iterator[None]:
         """Check an owner. While a session lives, its work must have ended before the next owner's begins."""
-        self.enter(Belief(owned, name, kind, run))
+        self.enter(belief := Belief(owned, name, kind, run))
         if (other := self.working.get(name)) and other[0] in self.running.values() and not other[1].is_lost:
             self.report_violation(f"{run} owns {name} while {other[0]} still works on it")
         own = self.working[name] = run, session
@@ -85,6 +85,9 @@ class JobObserver(Observer):
         finally:
             if self.working.get(name) is own:
                 del self.working[name]
+            if self.may_rewind and kind == "item" and belief in self.beliefs:
+                # A revert may bring a finished item back while its worker still waits for the answer to its delete.
+                self.beliefs.remove(belief)
 
     def begin(self, work: str, times_max: int) -> None:
         """Check work that begins."""

@@ -29,7 +29,7 @@ from unittest.mock import patch
 import trio
 
 from coord.client.client import Client
-from coord.errors import CoordError
+from coord.errors import CoordError, ResourceExhausted
 from coord.testing.checks.history import History
 from coord.testing.cluster import open_cluster
 from coord.testing.deterministic import Trace, fork, run_traced
@@ -141,8 +141,13 @@ async def _start_in_full_store(client: Client, operator: Operator) -> None:
     for name in list(observer.running):
         await cluster.kill(name)
     for number in range(3):
-        await client.queue(QUEUE).put(item := b"last item %d" % number)
-        observer.put[item] = True
+        item = b"last item %d" % number
+        while item not in observer.put:
+            try:
+                await client.queue(QUEUE).put(item)
+                observer.put[item] = True
+            except ResourceExhausted:
+                await cluster.advance(1.0)  # the alarm of the operator's last filling has not ended yet
     operator.fill(has_allowance=True)
     observer.happened[FULL_STORE] += 1
 
