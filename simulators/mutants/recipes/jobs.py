@@ -6,6 +6,9 @@ from typing import Final
 
 from simulators.mutants.hunt import Mutant, Patch, SeedResult
 
+_SHORT: Final = "short"
+"""Any setting shortens the plan. This one names no feature of the operator."""
+
 
 def _mutant(name: str, finds: str, module: str, old: str, new: str, rule: str = "recipes", setting: str = "") -> Mutant:
     return Mutant(name, rule, (Patch(f"coord.client.recipes.{module}", old, new),), 12, 1, finds, setting)
@@ -33,22 +36,20 @@ MUTANTS: Final = (
         "None and self.job.at_most_once",
         "None and False",
     ),
-    _mutant("delete an item after an error", "is lost", "queue.claim", "if error is None:", "if True:"),
+    _mutant("delete an item after an error", "is lost", "queue.claim", "if error is None:", "if True:", setting=_SHORT),
     Mutant(
         "claim an item that has an owner",
         "recipes",
         (
-            Patch(
-                "coord.client.work_keys.queue_keys",
-                "for kv in owners.kvs if kv.lease}\n    found",
-                "for kv in ()}\n    found",
-            ),
-            Patch("coord.client.recipes.queue.head", " or prefix + item.owner in owned", ""),
+            Patch("coord.node.deals.stock", "if owner := self._owners.get(state[MOD]):", "if owner := None:"),
+            Patch("coord.node.deals.stock", "if blocker := self._blocker_of(found):", "if blocker := None:"),
+            Patch("coord.node.deals.tables", "if self._serve_stale(caller, found.owner):", "if False:"),
             Patch("coord.client.recipes.queue.claim", ", create_revision(prefix + item.owner) == 0]", "]"),
         ),
         12,
         1,
         "owns item",
+        _SHORT,
     ),
     _mutant(
         "free a partition before its work has ended",
@@ -94,7 +95,7 @@ MUTANTS: Final = (
         "S51",
         (
             Patch(
-                "coord.client.recipes.queue.head",
+                "coord.client.recipes.queue.deal",
                 "self.record.first_id.encode()",
                 "b'%x' % self.kv.mod_revision",
             ),
