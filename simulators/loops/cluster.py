@@ -22,10 +22,10 @@ from coord.mvcc.machine import StateMachine
 from coord.mvcc.slicing import run
 from coord.node.deals.tables import Caller, Tables
 from coord.protocol import server_protocol as protocol
-from coord.protocol.deals import Ask, Dealt, Wanted
 from coord.protocol.entries import Frame, Member, WritesHeader, encode_entry, encode_writes
 from coord.protocol.locks import LockState, LockWait
 from coord.protocol.ops import EntryKind, Method, Notification, Op, Resolved, ServerMessage
+from coord.protocol.queues.deals import Ask, Dealt, Wanted
 from coord.protocol.ranges import parse_range
 from coord.protocol.write_batches import encode_body, writes_of
 from simulators.model.lock_line import lock_state

@@ -24,8 +24,8 @@ from coord.client.responses import ranges_of
 from coord.client.work_keys.queue_keys import delete_with_record, get_oldest
 from coord.mvcc.index.key_index import CREATE, LEASE, MOD
 from coord.node.deals.waits import DealWaits
-from coord.protocol import queue_layout as layout
 from coord.protocol.peer.messages import Call
+from coord.protocol.queues import layout as layout
 from coord.testing.cluster import Cluster
 from coord.testing.deterministic import process
 from coord.types import prefix_end
