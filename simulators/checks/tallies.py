@@ -19,7 +19,8 @@ from attrs import define, field
 
 from coord.client.client import Client
 from coord.errors import CoordError
-from coord.node.deals.tables import Caller, Tables
+from coord.node.deals.table import Caller
+from coord.node.deals.tables import Tables
 from coord.testing.cluster import Cluster
 
 KEYS: Final = (b"tally/a", b"tally/b")

@@ -20,7 +20,8 @@ from coord.errors import ApiError, OutcomeUnknown, PermissionDenied, no_leader
 from coord.mvcc.apply_result import ApplyResult
 from coord.mvcc.machine import StateMachine
 from coord.mvcc.slicing import run
-from coord.node.deals.tables import Caller, Tables
+from coord.node.deals.table import Caller
+from coord.node.deals.tables import Tables
 from coord.protocol import server_protocol as protocol
 from coord.protocol.entries import Frame, Member, WritesHeader, encode_entry, encode_writes
 from coord.protocol.locks import LockState, LockWait

@@ -78,7 +78,7 @@ class Operator:
                 member.node.quota.allowance_bytes_min = allowance_bytes
 
     async def _spared(self, client: Client) -> Catalog:
-        return Catalog() if FORCED in self.features else await run(client._driver, catalog.read())
+        return Catalog() if FORCED in self.features else await run(client._driver, catalog.read_with_notes())
 
     async def _revert(self, client: Client, revision: int, _: list[KeyValue]) -> bool:
         """Revert all keys, by the plan of `coord revert`."""

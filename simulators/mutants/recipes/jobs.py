@@ -43,7 +43,7 @@ MUTANTS: Final = (
         (
             Patch("coord.node.deals.stock", "if owner := self._owners.get(state[MOD]):", "if owner := None:"),
             Patch("coord.node.deals.stock", "if blocker := self._blocker_of(found):", "if blocker := None:"),
-            Patch("coord.node.deals.tables", "if self._serve_stale(caller, found.owner):", "if False:"),
+            Patch("coord.node.deals.queue_table", "if self._serve_stale(caller, found.owner):", "if False:"),
             Patch("coord.client.recipes.queue.claim", ", create_revision(prefix + item.owner) == 0]", "]"),
         ),
         12,
@@ -96,8 +96,8 @@ MUTANTS: Final = (
         (
             Patch(
                 "coord.client.recipes.queue.deal",
-                "self.record.first_id.encode()",
-                "b'%x' % self.kv.mod_revision",
+                "HELD_OWNER + self.record.first_id.encode()",
+                "HELD_OWNER + b'%x' % self.kv.mod_revision",
             ),
         ),
         12,

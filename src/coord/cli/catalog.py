@@ -23,7 +23,7 @@ def spared(client: BlockingClient, line: Parsed, declared_until: int | None = No
     """Return the queues and jobs whose keys the command must not change: none with `--with-queues-and-jobs`."""
     if line.on(WITH_QUEUES_AND_JOBS.name):
         return Catalog()
-    return for_commands.run_steps(client, catalog.read(declared_until))
+    return for_commands.run_steps(client, catalog.read_with_notes(declared_until))
 
 
 def left_alone_lines(entries: Collection[Entry]) -> list[str]:

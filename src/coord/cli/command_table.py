@@ -27,7 +27,7 @@ TASKS: Final = {
         "runs": ("coord.cli.commands.locks.runs:runs", "Show the last runs of 'coord once'."),
         "queue": (
             "coord.cli.commands.locks.queues:queue",
-            "Add items to a queue, process them, and requeue failed ones.",
+            "Add, list, remove and process the items of a queue, and requeue failed ones.",
         ),
         "queues": ("coord.cli.commands.locks.queues:queues", "Show how many items each queue has."),
     },

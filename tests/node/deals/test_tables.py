@@ -11,8 +11,9 @@ import pytest
 from coord.errors import InvalidArgument, ResourceExhausted
 from coord.limits import DEAL_HOLD_S_MAX, DEAL_KEYS_MAX, DEAL_VALUE_BYTES_MAX
 from coord.mvcc.slicing import run
-from coord.node.deals import oldest, stock, tables
-from coord.node.deals.tables import UNUSED_S, Caller, Tables
+from coord.node.deals import oldest, queue_table, stock, table, tables
+from coord.node.deals.table import Caller
+from coord.node.deals.tables import UNUSED_S, Tables
 from coord.protocol.ops import Op
 from coord.protocol.queues.deals import Ask, Dealt, Wanted
 from coord.protocol.queues.layout import DELAY_S_MAX, Record, delayed_id, timed_id
@@ -30,6 +31,7 @@ class Leader:
         self.now = 0.0
         self.tables = Tables(self.rig.machine, lambda: EPOCH_S + self.now)
         self.numbers = count(1)
+        self.rig.put(b"q~coord-queue")
 
     def write(self, puts=(), deletes=()):
         """Make one revision. A put is a key, or a tuple of a key, a value and perhaps a lease."""
@@ -63,14 +65,19 @@ class Leader:
         while self.tables.due:
             self.tables.step(self.now)
 
-    def ask(self, wanted=Wanted.ITEM, keys=(b"q/",), others=(), *, hand=0, hold_ms=500, client=0, **options):
+    def ask(
+        self, wanted=Wanted.ITEM, keys=(b"q/",), others=(), *, hand=0, hold_ms=500, client=0, is_warned=False, **options
+    ):
         """Return the list that gets the answers."""
         answers = []
-        ask = Ask(wanted, hand or next(self.numbers), list(keys), list(others), hold_ms, client)
+        ask = Ask(wanted, hand or next(self.numbers), list(keys), list(others), hold_ms, is_warned, client)
         self.tables.give_up(ask.hand)
         self.tables.add(Caller(ask, 1, answers.append, **options))
         self.settle()
         return answers
+
+    def keys(self):
+        return [kv[0] for kv in self.rig.range(b"q/", b"q0")[0]]
 
     def first(self, skipped=()):
         """Return the key that a lone worker gets, after deleting the left-over keys that it is given."""
@@ -215,15 +222,15 @@ def test_a_record_that_is_written_after_its_item_still_delays_it(leader):
 
 def test_the_record_of_a_missing_delayed_item_is_deleted_only_once_it_is_due(leader):
     leader.write(deletes=[leader.delay(5)])
-    assert (leader.first(), len(leader.rig.keys())) == (None, 1)
+    assert (leader.first(), len(leader.keys())) == (None, 1)
     leader.now += 6
-    assert (leader.first(), leader.rig.keys()) == (None, [])
+    assert (leader.first(), leader.keys()) == (None, [])
 
 
 def test_left_over_keys_are_deleted_a_few_at_a_time(leader):
     leader.write([b"q/held/%s-%016x" % (kind, number) for kind in (b"owner", b"record") for number in range(20)])
     assert leader.first() is None
-    assert leader.rig.keys() == []
+    assert leader.keys() == []
     leader.write([b"q/held/owner-%d" % number for number in range(20)])
     assert len(leader.ask()[0][1]) == 16
 
@@ -241,7 +248,7 @@ def test_large_values_and_records_are_left_out(leader):
         item_id = leader.new_id()
         leader.write([(b"q/held/%s-%s" % (kind, item_id), bytes(size)) for kind in (b"item", b"record")])
         revision = leader.rig.machine.revision
-        assert leader.ask()[0][2:] == [[revision, revision, 1, value], value or b""]
+        assert leader.ask()[0][2:] == [[revision, revision, 1, value], value or b"", b""]
 
 
 @pytest.mark.parametrize("kind", ["waiting", "delayed", "returned", "running", "nested"])
@@ -332,7 +339,7 @@ def test_skipped_items_stay_for_the_others(leader):
 
 
 def test_only_so_many_items_are_reserved_at_once(leader, monkeypatch):
-    monkeypatch.setattr(tables, "_RESERVED_MAX", 2)
+    monkeypatch.setattr(queue_table, "_RESERVED_MAX", 2)
     keys = leader.put(3)
     callers = [leader.ask() for _ in keys]
     assert is_granted(*callers) == [True, True, False]
@@ -342,7 +349,7 @@ def test_only_so_many_items_are_reserved_at_once(leader, monkeypatch):
 
 
 def test_beyond_the_limit_a_worker_cannot_wait_but_still_gets_a_free_item(leader, monkeypatch):
-    monkeypatch.setattr(tables, "DEAL_WAITERS_MAX", 3)
+    monkeypatch.setattr(table, "DEAL_WAITERS_MAX", 3)
     assert leader.ask(keys=[b"x" * 1024]) == leader.ask(keys=[b"y"]) == [QUEUED]
     assert [type(answer) for answer in leader.ask()] == [ResourceExhausted]
     assert leader.put() == [key_of(leader.ask())]
@@ -372,7 +379,7 @@ def test_the_next_caller_gets_the_value_that_the_last_has_written(leader):
     assert first == [[Dealt.GRANTED, False, [[0, 0, 0, None]]]]
     leader.write([(b"k", b"1")])
     leader.settle()
-    assert second == [QUEUED, [Dealt.GRANTED, True, [[3, 3, 1, b"1"], [2, 2, 1, b"o"]]]]
+    assert second == [QUEUED, [Dealt.GRANTED, True, [[4, 4, 1, b"1"], [3, 3, 1, b"o"]]]]
     assert third == [QUEUED]
 
 

@@ -33,7 +33,7 @@ def test_a_list_takes_a_few_round_trips_however_many_names_it_has():
             await session.once("job", succeed, id="a")
             runs = (await client.get("job/once/runs")).value
             for number in range(30):
-                await client.put_many({f"q{number}~coord-queue": b"", f"q{number}/{1:016x}": b""})
+                await client.put_many({f"q{number}~coord-queue": b"", b"q%d/%s" % (number, timed_id(1)): b""})
                 await client.put_many({f"once/old{number}": b"", f"old{number}/once/runs": runs})
             cluster.slow("far", await cluster.leader(), 0.1)
             for steps, count in ((counts_of_all(client.queue("q")._state), 30), (status_of_all(), 31)):

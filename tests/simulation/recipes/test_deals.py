@@ -173,7 +173,7 @@ async def test_a_wait_for_a_turn_ends_with_the_timeout_and_writes_nothing(cluste
         Updates.of(client._driver).lines.idle[b"n"].pace.note_rival(trio.current_time())
         began = trio.current_time()
         with pytest.raises(DeadlineExceeded):
-            await client.update("n", add_one, timeout=1)
+            await client.update_together(["n", "m"], lambda _: [b"2", b"2"], timeout=1)
         assert trio.current_time() - began == pytest.approx(1, abs=0.01)
         assert (await client.get("n")).value == b"1"
 

@@ -46,6 +46,7 @@ async def fail(queue, session, error=KeyError, **options):
 
 async def put_as_0_4(client, item_id, value):
     await client.txn(when=[create_revision(f"q/{item_id}") == 0], then=[op.put(f"q/{item_id}", value)])
+    await client.put("q~coord-queue", b"")  # as `coord queue adopt` does
 
 
 async def claim_as_0_4(client, session):
@@ -284,7 +285,7 @@ async def test_bad_delays_and_ids_change_nothing(client, session):
             queue.claim(session, retry_delays=delays)
     with pytest.raises(TypeError, match="each item of ids"):
         await queue.put_back([7])
-    for call in (queue.put_back("0" * 16), queue.put_back(["7"]), queue.list_set_aside(limit=0)):
+    for call in (queue.put_back("0" * 16), queue.put_back([""]), queue.list_set_aside(limit=0)):
         with pytest.raises((ValueError, TypeError)):
             await call
     assert await keys(client) == []

@@ -28,6 +28,8 @@ class Hand:
     post: Callable[[Request[Any]], None]
     is_open: bool = False
     """True if the leader may have reserved something for this caller. Clear it after a write that changes that."""
+    is_warned: bool = False
+    """True if the client has recently warned of a foreign key among the items of the queue."""
 
     def ask(
         self, wanted: Wanted, keys: list[bytes], others: list[bytes], took_s: float, least_s: float
@@ -35,7 +37,8 @@ class Hand:
         """Return the request. The reservation lasts at least `least_s`, and longer if the last write `took_s`."""
         self.is_open = True
         hold_ms = round(min(max(least_s, _SPARE * took_s), DEAL_HOLD_S_MAX) * 1000)
-        return Request(False, _DEAL, [int(wanted), self.number, keys, others, hold_ms], _as_it_is, lock_wait=LockWait())
+        arguments = [int(wanted), self.number, keys, others, hold_ms, self.is_warned]
+        return Request(False, _DEAL, arguments, _as_it_is, lock_wait=LockWait())
 
     def give_back(self) -> None:
         """Tell the leader that this caller will not use what it was dealt, so that the next one need not wait."""

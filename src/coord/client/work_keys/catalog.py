@@ -1,8 +1,9 @@
 """Declares and lists the queues and jobs in a cluster. Pure. `ui/page/catalog.js` reads the same keys.
 
-Each queue or job is declared by a key with an empty value, its marker. Apart from the job index of release 0.4, nothing
-is inferred from how other keys look. A marker is stored next to the keys that it describes, so the usual permissions
-decide who sees it, and it stays valid when the keys are copied under another prefix.
+Each queue or job is declared by a key, its marker. Apart from the job index of release 0.4, nothing is inferred from
+how other keys look. A marker is empty, except for a queue's note that it has no old ids (`old_ids.py`). It is stored
+next to the keys that it describes, so the usual permissions decide who sees it, and it stays valid when the keys are
+copied under another prefix.
 """
 
 from __future__ import annotations
@@ -12,7 +13,7 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from typing import Any, Final
 
-from attrs import Factory, field, frozen
+from attrs import Factory, evolve, field, frozen
 
 from coord.client import op, requests
 from coord.client.admin import listings
@@ -21,8 +22,9 @@ from coord.client.core.retry import is_full
 from coord.client.fence import Fence
 from coord.client.requests import RangeOptions, Request
 from coord.client.responses import RangeResponse
-from coord.client.steps import Steps, call
-from coord.client.txn import create_revision
+from coord.client.steps import Steps, ask_once, call
+from coord.client.txn import Compare, create_revision, mod_revision
+from coord.client.work_keys.old_ids import OldIds, find_old_ids
 from coord.errors import (
     ConnectionFailed,
     DeadlineExceeded,
@@ -35,11 +37,11 @@ from coord.errors import (
 from coord.protocol.intervals import interval
 from coord.protocol.markers import JOB_INDEX, MARKER
 from coord.protocol.ops import Method
-from coord.types import PermissionType, prefix_end
+from coord.protocol.queues.layout import NO_OLD_IDS, QUEUE_MARKER, is_old_id, markers_of
+from coord.types import KeyValue, PermissionType, prefix_end
 
 QUEUE: Final = "queue"
 JOB: Final = "job"
-_QUEUE_MARKER: Final = MARKER + b"queue"
 _JOB_MARKER: Final = MARKER + b"job"
 _JOB_FOLDER: Final = b"/once/"
 _QUEUE_KEY: Final = re.compile(rb"(records/)?[0-9a-f]{16}\Z|held/|waiting/|set-aside/")
@@ -56,6 +58,8 @@ class Entry:
 
     name: bytes
     kind: str
+    has_old_ids: bool = field(default=True, eq=False)
+    """False for a queue whose marker has the note that keys with old ids are not its items."""
 
     @property
     def prefix(self) -> bytes:
@@ -64,7 +68,8 @@ class Entry:
 
     def has(self, key: bytes) -> bool:
         """Return whether `key`, which must start with this entry's prefix, belongs to this queue or job."""
-        return self.kind == JOB or _QUEUE_KEY.match(key, len(self.name) + 1) is not None
+        end = key[len(self.name) + 1 :]
+        return self.kind == JOB or (_QUEUE_KEY.match(end) is not None and (self.has_old_ids or not is_old_id(end)))
 
 
 @frozen
@@ -95,16 +100,34 @@ def declare_queue(prefix: bytes, user: str, ask: _Read) -> Steps[bool]:
     The marker is preferably stored next to the queue's prefix rather than under it, because an etcd lock with the same
     name would wait forever for any key under the prefix.
     """
-    below = prefix + _QUEUE_MARKER
-    # The marker key that declares a queue lies either under the queue's prefix or next to it. Look under the prefix
-    # first. Otherwise a user who logs in by certificate, and may only write there, would try the other place and be
-    # refused every time.
-    with suppress(PermissionDenied):
-        if (yield from ask(_count(below))).count:
-            return True
-    beside = prefix[:-1] + _QUEUE_MARKER
-    may_lie_beside = not prefix.endswith(b"//") and (yield from _may_use(user, beside, ask))
-    return (yield from _declare([beside, below] if may_lie_beside else [below], ask))
+    # Look under the prefix first. Otherwise a user who logs in by certificate, and may only write there, would try the
+    # other place and be refused every time.
+    readable: list[bytes] = []
+    marker = None
+    for key in markers_of(prefix):
+        if marker is None and (key.startswith(prefix) or (yield from _may_use(user, key, ask))):
+            with suppress(PermissionDenied):
+                marker = next(iter((yield from ask(requests.range_(key, {}, 0))).kvs), None)
+                readable.insert(0, key)
+    if not readable or (marker is not None and marker.value):
+        return True
+    found = yield from find_old_ids(prefix, ask)
+    if marker is not None:
+        is_same = mod_revision(marker.key) == marker.mod_revision
+        return found is not OldIds.NONE or (yield from _write_marker([marker.key], NO_OLD_IDS, is_same))
+    if found is OldIds.WAITING:
+        return True  # a marker would turn keys that may be a program's own into items
+    return (yield from _write_marker(readable, NO_OLD_IDS if found is OldIds.NONE else b""))
+
+
+def adopt_old_ids(prefix: bytes, user: str) -> Steps[None]:
+    """Make all keys with old ids items of a queue, by writing its markers without the note."""
+    below, *beside = markers_of(prefix)
+    keys = [below, *beside] if beside and (yield from _may_use(user, beside[0], ask_once)) else [below]
+    existing = []
+    for key in keys:
+        existing += [key] if (yield from _marker(key, ask_once)) else []
+    yield from ask_once(requests.txn([], [op.put(key) for key in existing or keys[-1:]], []))
 
 
 def declare_job(prefix: bytes, ask: _Read, fence: Fence | None = None) -> Steps[bool]:
@@ -112,14 +135,28 @@ def declare_job(prefix: bytes, ask: _Read, fence: Fence | None = None) -> Steps[
 
     With a `fence`, the write is accepted even if the store or the prefix's quota is full.
     """
-    return _declare([prefix + _JOB_MARKER], ask, fence)
+    key = prefix + _JOB_MARKER
+    return (yield from _marker(key, ask)) is not None or (yield from _write_marker([key], b"", fence=fence))
 
 
-def read(declared_until: int | None = None) -> Steps[Catalog]:
-    """Read the catalog of queues and jobs. With `declared_until`, omit those declared after that revision."""
+def read() -> Steps[Catalog]:
+    """Read the names of all queues and jobs. To learn which keys belong to them, use `read_with_notes`."""
+    return Catalog({key: entry for key, entry, _ in (yield from _markers())})
+
+
+def read_with_notes(declared_until: int | None = None) -> Steps[Catalog]:
+    """Read the catalog with its queues' notes. With `declared_until`, omit what was declared after that revision."""
     found = yield from _markers()
-    found += yield from _indexed_jobs({entry.name for _, entry, _ in found if entry.kind == JOB})
-    return Catalog({key: entry for key, entry, at in found if declared_until is None or at <= declared_until})
+    # The listing has neither values nor create revisions, and a note may be written long after its marker.
+    kvs = yield from together({key: _marker(key, ask_once) for key, entry, _ in found if entry.kind == QUEUE})
+    noted = {entry for key, entry, _ in found if (kv := kvs.get(key)) and kv.value == NO_OLD_IDS}
+    return Catalog(
+        {
+            key: evolve(entry, has_old_ids=entry not in noted)
+            for key, entry, at in found
+            if declared_until is None or (kv.create_revision if (kv := kvs.get(key)) else at) <= declared_until
+        }
+    )
 
 
 def _may_use(user: str, key: bytes, ask: _Read) -> Steps[bool]:
@@ -144,23 +181,33 @@ def _may_use(user: str, key: bytes, ask: _Read) -> Steps[bool]:
     return True
 
 
-def _declare(markers: Iterable[bytes], ask: _Read, fence: Fence | None = None) -> Steps[bool]:
-    """Declare a queue or job by creating an empty key: the first of `markers` that the user has permission for.
+def _marker(key: bytes, ask: _Read) -> Steps[KeyValue | None]:
+    """Read a marker. Return None if there is none, or if the user may not read it."""
+    with suppress(PermissionDenied):
+        return next(iter((yield from ask(requests.range_(key, {}, 0))).kvs), None)
+    return None
 
-    An existing key is left alone. A failure is not an error, because the key only serves to list the queue or job.
-    Returns False if a retry may soon succeed.
+
+def _write_marker(
+    keys: Iterable[bytes], value: bytes, when: Compare | None = None, fence: Fence | None = None
+) -> Steps[bool]:
+    """Write the first of `keys` that the user has permission for, if `when` holds, or by default if that key is absent.
+
+    A failure is not an error, because a queue or a job works without a marker. Returns False if a retry may soon
+    succeed.
     """
-    for key in markers:
-        with suppress(PermissionDenied):
-            if (yield from ask(_count(key))).count:
-                return True
-            try:
-                # Create the key with a single call. The caller's function `ask` is not used, because it might keep
-                # retrying until a full store has space again.
-                yield from call(requests.txn([create_revision(key) == 0], [op.put(key)], [], fence=fence))
-            except (Unavailable, OutcomeUnknown, DeadlineExceeded, ConnectionFailed, ResourceExhausted) as error:
-                return is_full(error)
-            return True
+    for key in keys:
+        request = requests.txn(
+            [create_revision(key) == 0 if when is None else when], [op.put(key, value)], [], fence=fence
+        )
+        try:
+            # Make a single call, because a retry through outages would go on until a full store has space again.
+            yield from call(request)
+        except PermissionDenied:
+            continue
+        except (Unavailable, OutcomeUnknown, DeadlineExceeded, ConnectionFailed, ResourceExhausted) as error:
+            return is_full(error)
+        break
     return True
 
 
@@ -171,15 +218,14 @@ def _markers() -> Steps[list[tuple[bytes, Entry, int]]]:
         page = (yield from call(listings.key_list(b"", start, _PAGE, MARKER, False))).answer
         found += [(one.name, entry, one.mod_revision) for one in page.items for entry in _declared_by(one.name)]
         if not (start := page.next):
-            break
-    return found
+            return found + (yield from _indexed_jobs({entry.name for _, entry, _ in found if entry.kind == JOB}))
 
 
 def _declared_by(key: bytes) -> Iterator[Entry]:
     if key.endswith(_JOB_FOLDER + _JOB_MARKER):
         yield Entry(key.removesuffix(_JOB_FOLDER + _JOB_MARKER), JOB)
-    elif key.endswith(_QUEUE_MARKER):
-        yield Entry(key.removesuffix(_QUEUE_MARKER).removesuffix(b"/"), QUEUE)
+    elif key.endswith(QUEUE_MARKER):
+        yield Entry(key.removesuffix(QUEUE_MARKER).removesuffix(b"/"), QUEUE)
 
 
 def _indexed_jobs(declared: set[bytes]) -> Steps[list[tuple[bytes, Entry, int]]]:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from coord.client import op
+from coord.client import op, txn
 from coord.client.requests import RangeOptions
 from coord.client.responses import RangeResponse
 from coord.client.txn import Compare, Operation, create_revision
@@ -15,6 +15,8 @@ from coord.protocol.queues.layout import (
     SET_ASIDE,
     Record,
     is_item,
+    key_to_find,
+    key_to_show,
 )
 from coord.types import KeyValue, SortOrder, SortTarget
 
@@ -39,6 +41,20 @@ def delete_with_record(prefix: bytes, key: bytes) -> list[Operation]:
     item_id = key[-ID_DIGITS:]
     place = HELD_RECORD if key == prefix + HELD_ITEM + item_id else RECORDS
     return [op.delete(key), op.delete(prefix + place + item_id)]
+
+
+def put_name(prefix: bytes, first_id: bytes, item_id: bytes, name: bytes) -> list[Operation]:
+    """Return the puts that give a name to the item that is put under `item_id`."""
+    return [op.put(key_to_find(prefix, name), first_id), op.put(key_to_show(prefix, first_id), item_id + name)]
+
+
+def delete_name(prefix: bytes, first_id: bytes, name: bytes) -> list[Operation]:
+    """Return the deletes of an item's name. They leave the name to a later item that has got it meanwhile."""
+    to_find = key_to_find(prefix, name)
+    return [
+        op.delete(key_to_show(prefix, first_id)),
+        op.txn(when=[txn.value(to_find) == first_id], then=[op.delete(to_find)]),
+    ]
 
 
 def get_oldest(start: bytes, end: bytes, limit: int, *, keys_only: bool, revision: int = 0) -> Operation:

@@ -21,10 +21,12 @@ from coord.mvcc.slicing import Steps
 from coord.node.core.context import Part
 from coord.node.core.replies import reply_error, reply_value
 from coord.node.core.request import CallbackSink, Request
-from coord.node.deals.tables import Caller, Tables
+from coord.node.deals.table import Caller
+from coord.node.deals.tables import Tables
 from coord.node.reads.reader import Reader
 from coord.protocol.peer.messages import Call
-from coord.protocol.queues.deals import Ask, Dealt, Wanted
+from coord.protocol.queues.deals import NAME_KEYS, Ask, Dealt, Wanted
+from coord.protocol.requests import Access
 
 _AWAKE_S: Final = 1.0
 """An idle node sleeps through ticks for at most this long. It does not sleep if a table is due sooner."""
@@ -71,19 +73,22 @@ class Dealer(Part):
         now = self.reader.now = self.clock()
         request = Request(CallbackSink(Login(call.user), reply), call.id, now + timeout_s, call.method, call.arguments)
         request.size_bytes = sum(map(len, ask.keys + ask.others))
-        # S9: a turn has values, and a single try may report an empty queue, so both need a ReadIndex round. A wait for
-        # an item only has to follow the worker's earlier writes, or it would miss an item that was just handed back.
+        # S9: a turn has values, and other answers may say that an item is missing, so both need a ReadIndex round.
+        # A wait for an item only has to follow the worker's earlier writes, such as the hand-back of an item.
         machine = self.machine
         is_current = machine.applied_term == self.raft.term and machine.applied_index >= self.raft.log.committed
         skips_round = is_current and ask.wanted == Wanted.ITEM
-        self.reader.queue(request, partial(self._seat, caller), is_serializable=skips_round)
+        self.reader.queue(request, partial(self._seat, caller, call.user), is_serializable=skips_round)
 
-    def _seat(self, caller: Caller) -> None:
+    def _seat(self, caller: Caller, user: str) -> None:
         self._check_term()
         if not self._term:
             raise errors.no_leader()
         if self._arriving.get(caller.ask.hand) is caller:
             del self._arriving[caller.ask.hand]
+            if self.machine.auth.is_enabled and caller.ask.wanted != Wanted.TURN:
+                names = [caller.ask.keys[0] + end for end in NAME_KEYS]
+                caller.sees_names = all(self.machine.auth.permissions_of(user).has(one, *names) for one in Access)
             self.tables.add(caller)
         else:
             caller.answer([int(Dealt.ASK_AGAIN)])

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from heapq import nsmallest
 from typing import Final
 
@@ -10,7 +11,7 @@ from attrs import define, field
 from coord.mvcc.index.key_index import KeyIndex
 from coord.mvcc.index.sorted_keys import Search
 from coord.mvcc.slicing import Steps, slice_keys
-from coord.protocol.queues.layout import DELAYED, FIRST, gap_for, is_id
+from coord.protocol.queues.layout import DELAYED, FIRST, gap_for
 
 type Ranked = tuple[float, bytes]
 """A key, after the number by which it is ordered. For a waiting item, that is the create revision."""
@@ -25,6 +26,7 @@ class Oldest:
 
     index: KeyIndex
     prefix: bytes
+    has_id: Callable[[bytes], bool]
     _intervals: list[tuple[bytes, bytes]] = field(init=False)
     """The ranges that can have items. They leave out other keys that have been in the way, such as a nested queue."""
 
@@ -39,7 +41,7 @@ class Oldest:
         while count <= FOUND_MAX and len(self._intervals) <= _INTERVALS_MAX:
             if (found := (yield from self._search(count, revision))) is None:
                 break
-            if foreign := {gap_for(self.prefix, key) for _, key in found if not is_id(key[len(self.prefix) :])}:
+            if foreign := {gap_for(self.prefix, key) for _, key in found if not self.has_id(key)}:
                 for gap in sorted(foreign)[:_INTERVALS_MAX]:
                     self._leave_out(*gap)
             elif len(found) < count or found[-1] > known:
@@ -69,7 +71,7 @@ class Oldest:
         found: list[Ranked] = []
         start = prefix + FIRST
         while keys := self.index.keys.slice(start, prefix + DELAYED, slice_keys()):
-            ranked = ((self.index.create_revision(key), key) for key in keys if is_id(key[len(prefix) :]))
+            ranked = ((self.index.create_revision(key), key) for key in keys if self.has_id(key))
             found = nsmallest(FOUND_MAX, [*found, *(one for one in ranked if one > known and one[0] <= revision)])
             start = gap_for(prefix, keys[-1])[1]
             yield

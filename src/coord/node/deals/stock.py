@@ -15,11 +15,10 @@ from typing import Final, NamedTuple
 
 from attrs import define, field
 
-from coord.limits import DEAL_VALUE_BYTES_MAX
 from coord.mvcc.index.key_index import CREATE, LEASE, MOD
 from coord.mvcc.machine import StateMachine
-from coord.mvcc.records import VALUE, decode_record
 from coord.mvcc.slicing import Steps, slice_keys
+from coord.node.deals.items import Items
 from coord.node.deals.oldest import FOUND_MAX, Oldest, Ranked
 from coord.protocol.queues.layout import (
     DELAY_S_MAX,
@@ -118,12 +117,14 @@ class Stock:
     _stale: _Line = field(factory=_Line)
     """Left-over keys, by the time from which they may be deleted. The record of a delayed item stays until it is due,
     in case a copy writes the item later than its record."""
+    items: Items = field(init=False)
     _oldest: Oldest = field(init=False)
     _reading: Steps[None] | None = field(init=False)
 
     def __attrs_post_init__(self) -> None:
         self._lines = self._urgent, self._retries, self._delayed, self._waiting
-        self._oldest = Oldest(self.machine.index, self.prefix)
+        self.items = Items(self.machine, self.prefix)
+        self._oldest = Oldest(self.machine.index, self.prefix, self.items.has_id)
         self._reading = self._read_claims()
 
     @property
@@ -148,10 +149,10 @@ class Stock:
         """Return the record and the owner's key of the item at `key`."""
         prefix = self.prefix
         item_id = key[-ID_DIGITS:]
-        record = b"" if key == prefix + item_id else self._value(prefix + HELD_RECORD + item_id)
+        record = b"" if key == prefix + item_id else self.items.value(prefix + HELD_RECORD + item_id)
         if not record and item_id >= DELAYED:
             # A claim of release 0.4 has left the record of a delayed item where it was.
-            record = self._value(prefix + RECORDS + item_id)
+            record = self.items.value(prefix + RECORDS + item_id)
         stored = record_of(item_id, record)
         if key == prefix + item_id and not stored.delay_s:
             # This item was set aside. Its record counts its attempts in the queue that it came from.
@@ -206,7 +207,7 @@ class Stock:
                 self._urgent.add(state[CREATE], key)
         elif item_id >= DELAYED:
             self._offer_delayed(key, state[CREATE])
-        elif (state[CREATE], key) <= self._waiting_until:
+        elif self.items.has_id(key) and (state[CREATE], key) <= self._waiting_until:
             self._waiting.add(state[CREATE], key)
             if len(self._waiting.ranks) > FOUND_MAX and self._waiting_until == _ALL:
                 self._waiting_until = state[CREATE], b""
@@ -281,14 +282,6 @@ class Stock:
         item_id = key[-ID_DIGITS:]
         is_waiting = key == prefix + RECORDS + item_id and state_of(prefix + item_id)
         return not (is_waiting or state_of(prefix + HELD_ITEM + item_id))
-
-    def _value(self, key: bytes) -> bytes:
-        """Return the value of a record. One that is far larger than any worker writes counts as damaged."""
-        index = self.machine.index
-        if index.size(key) > len(key) + DEAL_VALUE_BYTES_MAX or (position := index.current(key)) is None:
-            return b""
-        # `StateMachine.get` would not yet show the entry that `follow` reports.
-        return decode_record(self.machine.backend.read(*position))[VALUE]
 
     # -- reading the index
 

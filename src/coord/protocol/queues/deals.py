@@ -13,7 +13,17 @@ from coord.errors import InvalidArgument
 from coord.limits import DEAL_KEYS_MAX, KIB
 from coord.protocol.intervals import Interval, interval
 from coord.protocol.locks import LockState
-from coord.protocol.queues.layout import DELAYED, END, FIRST, HELD_ITEM, HELD_OWNER, HELD_RECORD, RECORDS
+from coord.protocol.queues.layout import (
+    DELAYED,
+    END,
+    FIRST,
+    HELD_ITEM,
+    HELD_OWNER,
+    HELD_RECORD,
+    NAMES,
+    RECORDS,
+    SET_ASIDE,
+)
 from coord.types import prefix_end
 
 _SEARCHED: Final = (
@@ -21,6 +31,9 @@ _SEARCHED: Final = (
     *((start, prefix_end(start)) for start in (RECORDS + DELAYED, HELD_ITEM, HELD_OWNER, HELD_RECORD)),
 )
 """The ranges below a queue's prefix that the leader's answers reveal. A role needs no others to read."""
+NAME_KEYS: Final = NAMES, prefix_end(NAMES)
+"""A worker learns an item's name only if it may read and write this range too."""
+_SET_ASIDE_KEYS: Final = SET_ASIDE + FIRST, SET_ASIDE + END
 
 
 class Wanted(IntEnum):
@@ -32,6 +45,18 @@ class Wanted(IntEnum):
     ITEM_NOW = 2
     """The caller does not wait for an item. If all free items are reserved for others, it gets one of those."""
     TURN = 3
+    PLACES = 4
+    """The caller wants to know where some items are. Only the leader can find a delayed one without reading them
+    all."""
+
+
+class Place(IntEnum):
+    """The state of an item that is asked for by its first id."""
+
+    GONE = 0
+    FREE = 1
+    RUNNING = 2
+    SET_ASIDE = 3
 
 
 class Dealt(IntEnum):
@@ -45,6 +70,8 @@ class Dealt(IntEnum):
     """The caller should delete some left-over keys of the queue, and ask again."""
     ASK_AGAIN = 4
     """The wait has ended without a result, for example because the leader has changed."""
+    FOREIGN_KEY = 5
+    """A key with an old id lies among the queue's items, and is not taken for one."""
 
 
 class Ask(NamedTuple):
@@ -56,9 +83,12 @@ class Ask(NamedTuple):
     keys: list[bytes]
     """The prefix of the queue, or the keys at which the caller wants its turn."""
     others: list[bytes]
-    """With `ITEM_NOW`, the keys of items to skip. With `TURN`, further keys whose values the caller needs."""
+    """With `ITEM_NOW`, the keys of items to skip. With `PLACES`, first ids after the queue's prefix. With `TURN`,
+    further keys whose values the caller needs."""
     hold_ms: int
     """How long the caller may need for its write. Afterwards the item or the turn goes to the next caller."""
+    is_warned: bool = False
+    """True if the caller has recently warned of a `FOREIGN_KEY` in this queue."""
     connection: int = 0
     """The caller's member numbers its connections, so that the leader can serve clients in rotation."""
 
@@ -71,7 +101,8 @@ class Ask(NamedTuple):
         """Return the key ranges that the caller must be allowed to read."""
         if self.wanted == Wanted.TURN:
             return [interval(key, b"") for key in self.keys + self.others]
-        return [(prefix + start, prefix + end) for prefix in self.keys for start, end in _SEARCHED]
+        ranges = (*_SEARCHED, NAME_KEYS, _SET_ASIDE_KEYS) if self.wanted == Wanted.PLACES else _SEARCHED
+        return [(prefix + start, prefix + end) for prefix in self.keys for start, end in ranges]
 
     def check(self) -> None:
         """Raise `InvalidArgument` unless the keys fit what is wanted."""
@@ -81,7 +112,7 @@ class Ask(NamedTuple):
         match self.wanted:
             case Wanted.ITEM:
                 fits = len(self.keys) == len(named) == 1
-            case Wanted.ITEM_NOW:
+            case Wanted.ITEM_NOW | Wanted.PLACES:
                 fits = len(self.keys) == 1
             case Wanted.TURN:
                 fits = 0 < len(self.keys) == len(set(self.keys))
@@ -89,6 +120,6 @@ class Ask(NamedTuple):
                 fits = self.wanted == Wanted.NOTHING and not named
         if not fits:
             raise InvalidArgument(
-                "coord: deal takes no keys for nothing (0), one prefix for an item (1, 2), or different keys for a "
+                "coord: deal takes no keys for nothing (0), one prefix for items (1, 2, 4), or different keys for a "
                 "turn (3)"
             )

@@ -5,16 +5,26 @@ worker that claims an item moves it below `name/held/`.
 
 A delayed item stays among the waiting ones, under an id that begins with `ffff` and encodes when it is due. A search
 can therefore skip all delayed items at no cost.
+
+Releases up to 0.4 chose random ids, which a program's own keys can look like. Such an *old id* directly below the
+queue's name is an item only while the queue's marker lacks the note `NO_OLD_IDS`.
+
+An item's *first id* stays in its record when its key changes. The text that a program gives as `id=` is the item's
+*name*. Two keys link names and first ids. Workers of 2.0 leave those behind, so a name is taken only if its item
+exists.
 """
 
 from __future__ import annotations
 
 import json
 import re
+from collections.abc import Collection
 from typing import Final
+from urllib.parse import quote_from_bytes
 
 from attrs import asdict, fields_dict, frozen
 
+from coord.protocol.markers import MARKER
 from coord.types import KeyValue, prefix_end
 
 RECORDS: Final = b"records/"
@@ -22,6 +32,12 @@ HELD_ITEM: Final = b"held/item-"
 HELD_OWNER: Final = b"held/owner-"
 HELD_RECORD: Final = b"held/record-"
 SET_ASIDE: Final = b"set-aside/"
+NAMES: Final = b"held/to-"
+"""Release 2.0 spares these keys in a revert, because they are below `held/`, but neither reads nor watches them."""
+TO_FIND: Final = NAMES + b"find-"
+TO_SHOW: Final = NAMES + b"show-"
+QUEUE_MARKER: Final = MARKER + b"queue"
+NO_OLD_IDS: Final = b"no-old-ids"
 FIRST: Final = b"0"
 DELAYED: Final = b"ffff"
 END: Final = b"ffffg"
@@ -37,6 +53,7 @@ STOPS_MAX: Final = 3
 Otherwise an item whose work is always cancelled by a timeout could block the queue forever."""
 _ID: Final = re.compile(rb"[0-9a-f]{16}")
 ID_DIGITS: Final = 16
+_FIRST_ID: Final = re.compile(rb'"first_id": ?"([0-9a-f]{16})"')
 _BEYOND_ID: Final = re.compile(rb"[0-9a-f]{0,15}[^0-9a-f]|.{17}", re.DOTALL)
 """Matches the shortest prefix of a key's name which proves that the name is not an item id (16 hex digits)."""
 _TIMED: Final = b"c0d"
@@ -96,6 +113,11 @@ def record_of(item_id: bytes, stored: bytes = b"") -> Record:
     return record if is_id(record.first_id.encode()) else new
 
 
+def first_id_in(record: bytes) -> bytes:
+    """Return the first id in the value of a record, or nothing. This is much quicker than `record_of`."""
+    return found[1] if (found := _FIRST_ID.search(record)) else b""
+
+
 def is_id(text: bytes) -> bool:
     """Return whether `text` has the form of a queue item's id: 16 lowercase hex digits."""
     return _ID.fullmatch(text) is not None
@@ -107,6 +129,35 @@ def is_item(kv: KeyValue, prefix: bytes) -> bool:
     The keys of a lock's contenders can look the same, but they have a lease.
     """
     return not kv.lease and is_id(kv.key[len(prefix) :])
+
+
+def is_old_id(text: bytes) -> bool:
+    """Return whether `text` has the form of an id, but not one of those that releases after 0.4 choose."""
+    return not (text.endswith(_TIMED) or text.startswith(DELAYED)) and is_id(text)
+
+
+def markers_of(prefix: bytes) -> list[bytes]:
+    """Return the keys that can be a queue's marker: the one below its prefix, and then the one beside it."""
+    return [prefix + QUEUE_MARKER] + [prefix[:-1] + QUEUE_MARKER] * (not prefix.endswith(b"//"))
+
+
+def takes_old_ids(prefix: bytes, markers: Collection[bytes]) -> bool:
+    """Return whether keys with old ids are items of a queue, given the values of its markers."""
+    return prefix.endswith(b"/" + SET_ASIDE) or (bool(markers) and NO_OLD_IDS not in markers)
+
+
+def key_to_find(prefix: bytes, name: bytes) -> bytes:
+    """Return the key whose value is the first id of the latest item with this name."""
+    # The name is escaped, so that it cannot make the key look like a marker, or like a key of another recipe.
+    return prefix + TO_FIND + quote_from_bytes(name, safe="").replace("~", "%7E").encode()
+
+
+def key_to_show(prefix: bytes, first_id: bytes) -> bytes:
+    """Return the key whose value is the id under which an item was put, followed by the item's name.
+
+    The digits are reversed, which shuffles these keys. A sweep can then begin at a random one.
+    """
+    return prefix + TO_SHOW + first_id[::-1]
 
 
 def id_of(kv: KeyValue) -> bytes:

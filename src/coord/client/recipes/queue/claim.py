@@ -52,7 +52,9 @@ from coord.protocol.queues.layout import (
     STOPS_MAX,
     Record,
     id_of,
+    timed_id,
 )
+from coord.text.printable import printable
 from coord.types import KeyValue
 
 ATTEMPTS: Final = 5
@@ -185,6 +187,7 @@ class Consumer(Work):
         """
         if error is None:
             self.unrecorded = [*delete_with_record(self.prefix, self._held_key), op.delete(self.owner_key)]
+            self.unrecorded += self.item.forget_name(self.prefix)
         elif text := _failure_text(error):
             self._error = _with_output(text, self.error_output())
 
@@ -200,10 +203,14 @@ class Consumer(Work):
 
     @property
     def held_name(self) -> str:
-        """The held item's name for messages. It uses the item's original id, which stays the same across attempts."""
-        return (
-            self.name if self._item is None else self.name.replace("an item", f"item {self._item.record.first_id}", 1)
-        )
+        """The held item's name for messages. It has the item's id, which stays the same across attempts."""
+        return self.name if self._item is None else self.name.replace("an item", f"item {printable(self._item.id)}", 1)
+
+    @property
+    def item(self) -> Stored:
+        """The item that this claim holds."""
+        assert self._item is not None
+        return self._item
 
     @property
     def has_failed(self) -> bool:
@@ -569,7 +576,7 @@ class Consumer(Work):
         """
         aside = self.prefix + SET_ASIDE
         lease = self.lease_deadline.lease
-        item_id = b"%016x" % self.state.random.getrandbits(63)
+        item_id = timed_id(self.state.random.getrandbits(51))
         copy = requests.put(aside + item_id, kv.value, lease, False, False, False)
         try:
             yield from call_with_lease(self.lease_deadline, copy)

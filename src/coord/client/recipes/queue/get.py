@@ -11,13 +11,12 @@ from coord.client.core.hand import Hand
 from coord.client.core.retry import is_outage
 from coord.client.recipes.fenced_steps import Write
 from coord.client.recipes.outages import PAUSE_S, read_with_retry, report_wait
-from coord.client.recipes.queue.deal import next_item
+from coord.client.recipes.queue.deal import Stored, next_item
 from coord.client.recipes.queue.memory import Ask, QueueState
 from coord.client.steps import Pause, Steps, ask_once
 from coord.client.txn import mod_revision
 from coord.client.work_keys.queue_keys import delete_with_record
 from coord.errors import ConnectionFailed, DeadlineExceeded, ResourceExhausted, Unavailable
-from coord.types import KeyValue
 
 
 @define(eq=False)
@@ -36,24 +35,22 @@ class Getter:
     def __attrs_post_init__(self) -> None:
         self.hand = self.state.new_hand()
 
-    def find(self, *, tries_once: bool = False) -> Steps[KeyValue | None]:
+    def find(self, *, tries_once: bool = False) -> Steps[Stored | None]:
         """Wait for an item that is probably free. With `tries_once`, return None instead, and raise in an outage."""
         ask: Ask = ask_once if tries_once else read_with_retry
         yield from self.state.declare(self.prefix, ask)
         before = None
         while True:
             try:
-                item = yield from next_item(self.state, self.hand, self.prefix, ask, waits=not tries_once)
+                return (yield from next_item(self.state, self.hand, self.prefix, ask, waits=not tries_once))
             except Unavailable as error:
                 if tries_once:
                     raise
                 report_wait(f"a get from queue {self.prefix[:-1].decode(errors='backslashreplace')!r}", error, before)
                 before = error
-            else:
-                return None if item is None else item.kv
             yield Pause(PAUSE_S)
 
-    def take(self, item: KeyValue, is_late: Callable[[], bool] = bool) -> Steps[bytes | None]:
+    def take(self, item: Stored, is_late: Callable[[], bool] = bool) -> Steps[bytes | None]:
         """Delete `item` if it is still in the queue, and return its value, or None if another worker has taken it.
 
         Also return None if the cluster could not process the request, but raise that error if `is_late` says that the
@@ -61,10 +58,11 @@ class Getter:
         """
         # S18: do not ask for the deleted value, which is already known. That keeps the response small enough for the
         # cluster to store it, and replay it if the request is retried.
-        is_same = mod_revision(item.key) == item.mod_revision
+        kv = item.kv
+        deletes = delete_with_record(self.prefix, kv.key) + item.forget_name(self.prefix)
         began_at = self.state.clock()
         try:
-            answer = yield from self.write(requests.txn([is_same], delete_with_record(self.prefix, item.key), []))
+            answer = yield from self.write(requests.txn([mod_revision(kv.key) == kv.mod_revision], deletes, []))
         except Unavailable, DeadlineExceeded, ConnectionFailed:
             if is_late():
                 raise
@@ -77,4 +75,4 @@ class Getter:
             return None
         self.state.take_s = self.state.clock() - began_at
         self.hand.is_open = False
-        return item.value if answer.succeeded else None
+        return kv.value if answer.succeeded else None

@@ -19,6 +19,11 @@ class ClaimedItem(Owned):
         return self._held.name
 
     @property
+    def id(self) -> str:
+        """The id that was passed to `put`, or else one that coord has chosen. It is the same in each attempt."""
+        return self._consumer.item.id
+
+    @property
     def value(self) -> bytes:
         """The item's payload, as it was passed to `put`."""
         return self._held.contender.value

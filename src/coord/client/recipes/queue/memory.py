@@ -88,6 +88,10 @@ class QueueState:
     resting: ExpiringKeys = field(factory=ExpiringKeys)
     """The prefixes of queues from which this client briefly takes no items. This pause replaces the delay of an item
     that failed or was handed back, when the queue's storage quota had no room to record that delay."""
+    warned: ExpiringKeys = field(factory=ExpiringKeys)
+    """The prefixes of queues for which this client has recently warned of a foreign key."""
+    swept: dict[bytes, bytes] = field(factory=dict)
+    """For each queue, the key at which the next sweep of names goes on (`names.py`)."""
     _declared: set[bytes] = field(factory=set)
     _declared_until: float = -math.inf
     _last_us: int = 0
@@ -117,6 +121,7 @@ class QueueState:
         """
         if self.clock() >= self._declared_until:
             self._declared = set()
+            self.swept.clear()
             self._declared_until = self.clock() + _DECLARED_KEPT_S
         if prefix not in self._declared:
             # Mark the queue as registered before sending the request, so that a thousand concurrent puts do not each

@@ -9,16 +9,17 @@ from typing import Final, cast
 from coord.client import op, requests, txn
 from coord.client.default_fence import AnyDriver, Fencing, Given
 from coord.client.recipes.queue.memory import QueueState
+from coord.client.recipes.queue.names import checked_id, look_up
 from coord.client.recipes.queue.room import RoomCheck, passes_for_worker, producers_of
 from coord.client.responses import TxnResponse
 from coord.client.steps import Steps, ask_once
-from coord.client.txn import Compare, Operation, copy_parts, value_bytes
-from coord.client.work_keys.queue_keys import checked_delay, is_unused, put_with_record
+from coord.client.txn import Compare, Operation, copy_parts, create_revision, value_bytes
+from coord.client.work_keys.queue_keys import checked_delay, is_unused, put_name, put_with_record
 from coord.errors import (
     AnswerGone,
     FenceLost,
 )
-from coord.protocol.queues.layout import ERROR_BYTES_MAX, Record
+from coord.protocol.queues.layout import ERROR_BYTES_MAX, Record, key_to_show
 
 _PADDED_FROM_BYTES: Final = 2048
 
@@ -28,6 +29,7 @@ def put(
     state: QueueState,
     prefix: bytes,
     value: bytes,
+    item_id: str | None,
     delay: float,
     when: Sequence[Compare],
     then: Sequence[Operation],
@@ -37,7 +39,8 @@ def put(
     when, then = copy_parts(when, then)
     # Producers get no allowance beyond a quota. It is there for the workers that empty the queue.
     fencing = Fencing(driver, fence, as_compare=True)
-    steps = partial(_put, state, prefix, value_bytes(value), checked_delay(delay), when, then, fencing)
+    name = b"" if item_id is None else checked_id(item_id)
+    steps = partial(_put, state, prefix, value_bytes(value), name, checked_delay(delay), when, then, fencing)
     return _with_room_check(driver, prefix, steps) if passes_for_worker(then) else steps(None)
 
 
@@ -50,23 +53,35 @@ def _put(
     state: QueueState,
     prefix: bytes,
     value: bytes,
+    name: bytes,
     delay_s: float,
     when: list[Compare],
     then: list[Operation],
     fencing: Fencing,
     room: RoomCheck | None,
 ) -> Steps[bool]:
-    """Put an item under an unused id, and run `then` with it. If `when` does not hold, do neither, and return False."""
+    """Put an item under an unused id, and run `then` with it. If `when` does not hold, do neither, and return False.
+
+    The same goes if another item has the `name`.
+    """
     yield from state.declare(prefix, ask_once)
-    ids = state.new_ids()
-    record = None
+    first_ids = ids = state.new_ids()
     if delay_s:
-        record = Record(next(ids).decode(), delay_s=delay_s)
         ids = state.delayed_ids((yield from state.now_s(prefix, ask_once)), delay_s)
+    sweeps = True
     while True:
-        item_id = next(ids)
+        first_id = next(first_ids)
+        item_id = next(ids) if delay_s else first_id
+        record = Record(first_id.decode(), delay_s=delay_s) if delay_s else None
         writes = put_with_record(prefix, item_id, value, record) if record else [op.put(prefix + item_id, value)]
         unused = is_unused(prefix, item_id)
+        if name:
+            taken, unchanged = yield from look_up(state, prefix, name, sweeps=sweeps)
+            if taken:
+                return False
+            sweeps = False
+            unused += [*unchanged, create_revision(key_to_show(prefix, first_id)) == 0]
+            writes += put_name(prefix, first_id, item_id, name)
         if room is not None:
             unused += yield from room.admit(when, writes + then)
         orelse = _padding(prefix + item_id, value)
