@@ -45,7 +45,12 @@ def test_an_item_that_is_set_aside_is_listed_and_put_back(access, client_shell):
     assert "set_aside=0" in printed_by(OPERATOR, access)
 
 
+def test_an_item_is_put_once_listed_and_removed(access):
+    printed = printed_by(example("python", "remind-17"), access)
+    assert printed.splitlines() == ["True", "False", "remind-17 delayed 0", "True"]
+
+
 def test_an_item_with_a_random_id_has_an_age(endpoint):
     with coord.connect_sync(endpoint) as client:
-        client.put("old/" + "7" * 16, b"")
+        client.put_many({"old/" + "7" * 16: b"", "old~coord-queue": b""})
         assert 0 <= client.queue("old").counts().oldest_age_s < 60

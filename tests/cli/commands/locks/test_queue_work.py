@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import shlex
 import signal
@@ -97,6 +98,35 @@ def test_put_takes_standard_input_or_an_argument(team):
     assert team.queue.counts().delayed == 1
 
 
+def test_items_are_put_once_listed_and_removed(team, monkeypatch):
+    monkeypatch.setattr("coord.cli.commands.locks.queues._PAGE_ITEMS", 1)
+    assert "has no items" in team.say("list QUEUE")
+    assert team.say("put QUEUE a --id 'x\x1b[2J' --delay 1h") == "OK\n"
+    assert team.say("put QUEUE b --id 'x\x1b[2J'").startswith("Nothing was put")
+    assert json.loads(team.say("put QUEUE b --id 'x\x1b[2J' -w json"))["put"] == 0
+    team.say("put QUEUE c")
+    plain, named = team.say("list QUEUE").splitlines()
+    assert (plain[16:], named) == ('  waiting  attempts: 0  "c"', 'x\\x1b[2J  delayed  attempts: 0  "a"')
+    listed = json.loads(team.say("list QUEUE -w json"))
+    assert (listed["count"], listed["items"][1]) == (
+        2,
+        {"id": "x\x1b[2J", "value": "YQ==", "state": "delayed", "attempts": 0},
+    )
+    assert [team.say(f"remove QUEUE {one}") for one in (plain[:16], "'x\x1b[2J'")] == ["OK\n"] * 2
+    assert "nothing was removed" in team.say(f"remove QUEUE {plain[:16]}", status=1)
+
+
+def test_the_command_in_the_refusal_adopts_old_items(team):
+    team.client.put(f"{team.name}/{'7' * 16}", b"old")
+    with pytest.raises(coord.errors.FailedPrecondition) as refusal:
+        team.queue.get(WAIT_S)
+    assert team.say(str(refusal.value).partition("run: coord queue ")[2]) == "OK\n"
+    assert team.queue.get(WAIT_S) == b"old"
+    team.client.put_many({f"{team.name}~coord-queue": b"no-old-ids", f"{team.name}/{'8' * 16}": b"put back"})
+    assert "1 of the given ids have no key" in team.say(f"adopt QUEUE {'8' * 16} {'9' * 16}", status=1)
+    assert team.queue.get(WAIT_S) == b"put back"
+
+
 def test_an_item_that_looks_like_an_id_is_queued(team):
     assert team.say("put QUEUE 4000123412341234") == "OK\n"
     assert team.queue.get(timeout=WAIT_S) == b"4000123412341234"
@@ -106,6 +136,11 @@ def test_an_item_that_looks_like_an_id_is_queued(team):
     ("line", "said", "status"),
     [
         ("put", "the name of the queue is missing", 128),
+        ("put QUEUE a --id ''", "not a valid item id", 128),
+        ("list", "list needs exactly one argument", 128),
+        ("remove QUEUE", "remove needs a queue name and an item id", 128),
+        ("adopt", "adopt needs the name of a queue", 128),
+        ("adopt QUEUE remind-17", "is not the id of an old item", 128),
         ("put '' a", "the name of the queue is missing", 128),
         ("put QUEUE", "standard input is empty", 128),
         ("put QUEUE a b", "put quotes around", 128),
