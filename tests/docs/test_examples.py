@@ -71,7 +71,8 @@ CONNECTS = re.compile(r"^(?=with coord\.connect_sync\()", re.MULTILINE)
 AWAITED = re.compile(
     r"(?<!def )(?<!\.)\b(?!generations\.get)(?:\w+\.(?:put|get|delete|txn|update|range_response|changed|proclaim"
     r"|wait_registered|sleep|increment|rate_limit|put_if_absent|lease_grant|refresh|history|update_together"
-    r"|rate_limit_together)|clean|serve|forget_prices|reserve|take_over|cause_of_delete)\("
+    r"|rate_limit_together)|reminders\.(?:items|remove)|clean|serve|forget_prices|reserve|take_over"
+    r"|cause_of_delete)\("
 )
 """The calls in the examples that a task has to await. A call that is missing here fails its test with a warning."""
 

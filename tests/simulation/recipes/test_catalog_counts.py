@@ -21,7 +21,7 @@ from coord.errors import DeadlineExceeded, LockLost, PermissionDenied
 from coord.mvcc.index.key_index import KeyIndex
 from coord.observe.metrics import Metrics
 from coord.protocol.ops import Method
-from coord.protocol.queues.layout import delayed_id, timed_id
+from coord.protocol.queues.layout import NO_OLD_IDS, delayed_id, timed_id
 from coord.server.monitoring import catalog_gauges, metrics
 from simulators.nodes.scenarios.safety import play
 from tests.simulation.recipes.test_jobs import succeed
@@ -74,10 +74,12 @@ def test_one_range_counts_a_short_queue_as_the_transaction_counts_a_long_one():
             lease = (await client.lease_grant(600)).id
             for number in range(30):
                 prefix = b"q%d/" % number
+                await client.put(b"q%d~coord-queue" % number, NO_OLD_IDS * (number % 2))
                 for name in rng.sample(names, number + 1):
                     await client.put(prefix + name, b"", lease=lease if rng.random() < 0.2 else 0)
                 short, methods = await counted(client, prefix)
-                assert [one for one in methods if one != Method.HISTORY] == [Method.RANGE]
+                assert set(methods) <= {Method.RANGE, Method.HISTORY}
+                assert methods.count(Method.RANGE) in (1, 3), "an old id takes a look at the markers"
                 await client.put_many({prefix + b"~%d" % filler: b"" for filler in range(30 - number)})
                 long, methods = await counted(client, prefix)
                 assert (short, methods[1]) == (long, Method.TXN)

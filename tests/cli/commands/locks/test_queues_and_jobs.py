@@ -189,7 +189,7 @@ def test_items_are_counted_listed_and_put_back(shop, say) -> None:
     first, second, _, end = map(json.loads, say("queue set-aside shop/mail -w jsonl").splitlines())
     assert (first["value"], second["value_base64"], end) == ("first", "/w==", {"count": 3})
     assert "either item ids or --all" in say("queue put-back shop/mail", status=128)
-    assert "16 hexadecimal digits" in say("queue put-back shop/mail 7", status=128)
+    assert "not a valid item id" in say(f"queue put-back shop/mail {'7' * 257}", status=128)
     assert "exactly one of --cron, --every and --id" in say("once shop/report -- true", status=128)
     assert "put back: 1" in say(f"queue put-back shop/mail {first['id']}")
     assert "has no set-aside items with those ids" in say(f"queue put-back shop/mail {first['id']}", status=1)

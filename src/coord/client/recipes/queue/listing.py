@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from contextlib import suppress
 from itertools import batched
-from typing import Final, Literal
+from typing import Final, Literal, cast
 
 from attrs import define, frozen
 
 from coord.client import op, requests
+from coord.client.arguments import wrong_type
 from coord.client.recipes.queue.memory import QueueState
 from coord.client.recipes.queue.names import checked_id, look_up
 from coord.client.requests import RangeOptions
@@ -58,6 +59,8 @@ def items(state: QueueState, prefix: bytes, limit: int | None, after: ListedItem
     """Return up to `limit` items at one revision: first those that were claimed, and then the others by their keys."""
     if limit is not None and integer(limit) < 1:
         raise ValueError(f"limit must be at least 1, but is {limit}")
+    if not isinstance(cast("object", after), ListedItem | str):
+        raise wrong_type("after", "an item or its id", after)
     last = after.key if isinstance(after, ListedItem) else b""
     if isinstance(after, str) and after:
         if (found := (yield from look_up(state, prefix, checked_id(after))).item) is None:
