@@ -558,6 +558,16 @@ def test_the_runs_of_a_job_are_shown(page: Page, client: coord.BlockingClient) -
     expect(rows).to_have_text([re.compile("v2.*lost"), re.compile("v1.*succeeded")])
 
 
+def test_a_job_that_is_overdue_before_its_first_run_is_shown(page: Page, client: coord.BlockingClient) -> None:
+    with client.session(ttl=60) as session:
+        for name in ("nightly/missed", "nightly/new"):
+            assert not session.once(name, lambda _: None, cron="@yearly", start_within=0.001)
+    client.put("nightly/missed/once/schedule", b'{"overdue_ms":1,"written_ms":0}')
+    show(page, "#/locks?prefix=nightly/")
+    rows = page.get_by_label("Runs", exact=True).locator("tbody tr")
+    expect(rows).to_have_text([re.compile("nightly/missed.*no run yet.*next run is overdue")])
+
+
 def test_the_keys_of_nested_queues_are_not_counted(page: Page, client: coord.BlockingClient) -> None:
     client.queue("outer").put(b"")
     (item,) = client.range("outer/", prefix=True)

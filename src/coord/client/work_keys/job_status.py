@@ -10,7 +10,7 @@ from coord.client.batched_reads import together
 from coord.client.steps import Steps
 from coord.client.txn import Key
 from coord.client.work_keys import catalog, records
-from coord.client.work_keys.records import FAILED, LOST, RUNNING, Due, RunRecord
+from coord.client.work_keys.records import FAILED, LOST, MISSED, RUNNING, Due, RunRecord
 
 
 @frozen
@@ -27,11 +27,12 @@ class JobStatus:
 
     def is_overdue(self, now_ms: float) -> bool:
         """Return True if a run should have begun by now."""
-        if self.due is None or not self.runs:
+        if self.due is None or (self.due.written_ms and not self.runs):
             return False
+        began_ms = next((run.began_ms for run in self.runs if run.error != MISSED), 0)
         # Each run should store the job's next deadline (`due`), but clients of release 0.4 do not. So if the latest run
         # began later than the run that stored the deadline, postpone the deadline by the difference.
-        return now_ms > self.due.overdue_ms + max(0, self.runs[0].began_ms - self.due.written_ms)
+        return now_ms > self.due.overdue_ms + max(0, began_ms - self.due.written_ms)
 
 
 def status_of(name: Key) -> Steps[JobStatus]:

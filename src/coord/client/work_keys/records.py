@@ -24,6 +24,8 @@ RUNNING: Final = "running"
 SUCCEEDED: Final = "succeeded"
 FAILED: Final = "failed"
 LOST: Final = "lost"
+MISSED: Final = "missed its start deadline"
+"""The error of a period in which no run began in time. Its status is `FAILED`, which every release shows and counts."""
 
 
 @frozen
@@ -42,7 +44,10 @@ class RunRecord:
     status: str
     """`running`, `succeeded`, `failed`, or `lost` if it lost its lock before it had recorded its end."""
     error: str
-    """For a failed run: the command's exit status, or the class name of the exception."""
+    """For a failed run: the command's exit status, or the class name of the exception.
+
+    It is `missed its start deadline` for a period that had no run because of `start_within`. Then `began_ms` is the
+    period's firing."""
     is_early: bool
     """True if the run began before its period did, because the client's clock was far ahead of the cluster's."""
 
@@ -58,7 +63,7 @@ class Due:
     overdue_ms: int
     """The Unix time, in milliseconds, after which the job counts as overdue if no further run has begun."""
     written_ms: int
-    """When the run that stored this schedule began, in Unix milliseconds.
+    """When the run that stored this schedule began, in Unix milliseconds, or 0 if a new job's late caller stored it.
 
     If the job has a newer run, it was made by a client of release 0.4, which does not update the stored schedule."""
     zone: str = ""

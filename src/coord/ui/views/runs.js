@@ -10,6 +10,9 @@ import { session } from "../page/session.js";
 
 const RUNS_MAX = 20;
 const TONES = new Map([["running", "info"], ["succeeded", "good"], ["failed", "bad"], ["lost", "warn"]]);
+const MISSED = "missed its start deadline";
+/** Stands in for the newest run of a job that is overdue before it has ever run. */
+const NO_RUN = { id: "", client: "", status: "no run yet", error: "", place: 0, isOverdue: true };
 
 /** Shows all runs of the job called `search`, and the newest run of each job whose name begins so. */
 export function runsCard(search) {
@@ -34,15 +37,19 @@ async function runsOf(name) {
     const lock = await read("lock/", { prefix: true, keysOnly: true, revision });
     if (!lock.pairs.some((kv) => kv.lease > 0 && kv.createRevision === runs[0].fence)) runs[0].status = "lost";
   }
-  if (runs.length) runs[0].isOverdue = (await read("schedule", { revision })).pairs.some(({ value }) => isOverdue(value, runs[0]));
+  const isLate = (await read("schedule", { revision })).pairs.some(({ value }) => isOverdue(value, runs));
+  if (!runs.length) return isLate ? [{ ...NO_RUN, name }] : [];
+  runs[0].isOverdue = isLate;
   return runs;
 }
 
 /** Returns true if the job's next run is overdue, by the same rule as in client/work_keys/job_status.py. */
-function isOverdue(schedule, newest) {
+function isOverdue(schedule, runs) {
   try {
     const due = JSON.parse(lenient(schedule));
-    return Date.now() > due.overdue_ms + Math.max(0, newest.began_ms - due.written_ms);
+    if (due.written_ms && !runs.length) return false;
+    const beganMs = runs.find((run) => run.error !== MISSED)?.began_ms ?? 0;
+    return Date.now() > due.overdue_ms + Math.max(0, beganMs - due.written_ms);
   } catch {
     return false;
   }
@@ -66,10 +73,10 @@ function runTable(rows) {
   return table([
     { title: "Name", cell: ({ name }) => h("a.mono", { href: linkWith({ prefix: escapeKey(printable(keyOf(name))) }), title: "Show its last runs" }, printable(keyOf(name))) },
     { title: "For", cell: (run) => [h("span.mono", printable(run.id)), run.is_early === true && h(".detail", "ran too early, because a clock was wrong")] },
-    { title: "Status", cell: (run) => [badge(run.status, TONES.get(run.status)), run.isOverdue === true && badge("next run is overdue", "warn"), run.error !== "" && h(".detail", printable(run.error))] },
+    { title: "Status", cell: (run) => [badge(run.status, TONES.get(run.status) ?? "warn"), run.isOverdue === true && badge("next run is overdue", "warn"), run.error !== "" && h(".detail", printable(run.error))] },
     { title: "Client", cell: (run) => printable(run.client) },
-    { title: "Began", class: "number", cell: (run) => time(run.began_ms) },
+    { title: "Began", class: "number", cell: (run) => (run.began_ms === undefined ? NONE : time(run.began_ms)) },
     { title: "Took", class: "number", cell: (run) => (["succeeded", "failed"].includes(run.status) ? duration(run.took_ms) : NONE) },
-    { title: "Fence", class: "number", cell: (run) => run.fence },
+    { title: "Fence", class: "number", cell: (run) => run.fence ?? NONE },
   ], rows, (run) => `${run.place} ${run.name}`);
 }

@@ -49,7 +49,7 @@ def say(root):
         environ = clean_environ(COORD_ENDPOINTS=root.endpoints[0], COORD_USER=f"{user}:secret")
         found, out, err = run_here(shlex.split(line), environ, stdin.encode())
         assert found == status, err
-        return (out if "-w" in line or "export" in line else out + err).decode()
+        return (out if " -w " in line or "export" in line else out + err).decode()
 
     return run
 
@@ -175,6 +175,17 @@ def test_a_user_sees_its_own_queues_and_jobs_and_root_sees_all(root, shop, say) 
     assert listed("runs", "root") == ["bank/migrate", "shop/migrate", "shop/report"]
     assert re.search(r"migrate +v1 +succeeded  .*\n.*report .* succeeded, next is overdue", say("runs"))
     assert "permission denied" in say("queues bank/mail", status=1)
+
+
+def test_a_late_caller_is_silent_and_its_new_job_shows_once_it_is_overdue(shop, say) -> None:
+    assert say("once shop/report --cron @yearly --start-within 1ms -- false") == ""
+    assert "No run was found." in say("runs")
+    due = json.loads(shop.get("shop/report/once/schedule").value)
+    shop.put("shop/report/once/schedule", json.dumps(due | {"overdue_ms": 1}).encode())
+    for line in ("runs", "runs shop/report"):
+        assert re.search(r"\nshop/report +no run yet, next is overdue *\n", say(line))
+    for options in ("--id v1 --start-within 1m", "--every 1h --start-within 0s", "--every 1h --start-within 30"):
+        assert "--start-within" in say(f"once shop/report {options} -- true", status=128)
 
 
 def test_items_are_counted_listed_and_put_back(shop, say) -> None:

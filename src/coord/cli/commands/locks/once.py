@@ -39,8 +39,9 @@ def _once(line: Parsed, settings: Settings) -> None:
     every = line.given.get("every")
     cron = line.given.get("cron")
     timezone = line.given.get("timezone")
+    within = line.given.get("start-within")
     with cluster_errors():
-        job = job_of(name, every, line.given.get("id"), line.on("at-most-once"), time.time, cron, timezone)
+        job = job_of(name, every, line.given.get("id"), line.on("at-most-once"), time.time, cron, timezone, within)
     if isinstance(job.schedule, Every) and not job.schedule.can_match_cron:
         show_message(
             f"Warning: no crontab schedule lines up with the periods of --every {every}. If cron starts this command "
@@ -80,7 +81,7 @@ def _once(line: Parsed, settings: Settings) -> None:
                 if ended.stop_signal:
                     raise Stopped("the command", ended.stop_signal)
         except AlreadyDone:
-            pass  # another caller did the run; print nothing, because cron mails all output
+            pass  # another caller did the run, or this one is late; print nothing, because cron mails all output
         except Interrupted:
             raise interrupted_waiting() from None
 
@@ -169,6 +170,13 @@ once = Command(
             "ZONE",
         ),
         Flag("id", "Run only once for this id, such as the version of a migration.", "", text_value, "ID"),
+        Flag(
+            "start-within",
+            "Begin no run, not even a retry, later than this after its scheduled time. A late caller exits with 0.",
+            "",
+            text_value,
+            "DURATION",
+        ),
         Flag(
             "at-most-once",
             "Never repeat a run that has started, even if it failed. Later callers exit with 1 if it has not "

@@ -23,6 +23,8 @@ from coord.text.moments import local_time
 from coord.text.printable import printable
 
 _HEADER: Final = ("name", "for", "status", "client", "began", ">took", ">fence")
+_NO_RUN: Final = RunRecord("", "", 0, 0, 0, "no run yet", "", is_early=False)
+"""Stands in for the newest run of a job that is overdue before it has ever run."""
 
 
 def _runs(line: Parsed, settings: Settings) -> None:
@@ -33,8 +35,10 @@ def _runs(line: Parsed, settings: Settings) -> None:
     with settings.client() as client:
         jobs = [(name, for_commands.run_steps(client, status_of(name))) for name in line.words] or _all_jobs(client)
         for name, job in jobs:
-            for place, run in enumerate(job.runs if line.words else job.runs[:1]):
-                is_overdue = not place and job.is_overdue(time.time() * 1000)
+            is_job_overdue = job.is_overdue(time.time() * 1000)
+            shown = job.runs or [_NO_RUN] * is_job_overdue
+            for place, run in enumerate(shown if line.words else shown[:1]):
+                is_overdue = not place and is_job_overdue
                 rows.append(_row(name, run, is_overdue))
                 items.append({"name": name, **asdict(run), "is_overdue": is_overdue})
     show(printer.report(Report("runs", _HEADER, rows, {}, [] if rows else ["No run was found."], items)))
@@ -52,6 +56,8 @@ def _row(name: str, run: RunRecord, is_overdue: bool) -> list[str]:
     status = ", ".join(
         filter(None, (run.status, run.error, "early" if run.is_early else "", "next is overdue" if is_overdue else ""))
     )
+    if run is _NO_RUN:
+        return [name, "", status, "", "", "", ""]
     took = go_duration(run.took_ms / 1000) if run.status in (SUCCEEDED, FAILED) else ""
     return [name, run.id, status, run.client, local_time(run.began_ms), took, str(run.fence)]
 
@@ -64,7 +70,8 @@ runs = Command(
     Show the last runs of a job of 'coord once', or the newest run of each job that you may read.
 
     A run is "lost" if it lost its lock before it had recorded its result, for example because its host died. The next
-    run is "overdue" if no caller has started it on schedule.
+    run is "overdue" if no caller has started it on schedule. A period whose callers all came later than --start-within
+    is listed as failed.
     """,
     examples="coord runs\ncoord runs report -w json",
 )

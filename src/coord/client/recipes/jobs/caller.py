@@ -8,6 +8,7 @@ never for earlier ones, so a run under a wrong date does not suppress other peri
 
 from __future__ import annotations
 
+import math
 from collections import deque
 from collections.abc import Callable, Sequence
 from contextlib import suppress
@@ -25,7 +26,7 @@ from coord.client.connection.name import client_name
 from coord.client.core.retry import is_outage
 from coord.client.recipes.jobs import clocks, marks, versions
 from coord.client.recipes.jobs.clocks import Skew, skew_of
-from coord.client.recipes.jobs.periods import Cron, Schedule, firing_at, schedule_of, start_of
+from coord.client.recipes.jobs.periods import Cron, Schedule, firing_at, schedule_of, start_of, start_within_s
 from coord.client.recipes.jobs.run import Completion
 from coord.client.recipes.jobs.versions import ON_TIME_S, Versions
 from coord.client.recipes.jobs.zones import Zone, have_same_offsets, host_zone, zone_of
@@ -37,7 +38,7 @@ from coord.client.responses import RangeResponse, ranges_of
 from coord.client.steps import Pause, Steps, call
 from coord.client.txn import Key, Operation, create_revision, mod_revision
 from coord.client.work_keys import catalog, records
-from coord.client.work_keys.records import FAILED, RUNNING, SUCCEEDED, Due, RunRecord, checked_name
+from coord.client.work_keys.records import FAILED, MISSED, RUNNING, SUCCEEDED, Due, RunRecord, checked_name
 from coord.errors import CoordError, FenceLost, OutOfRange, PermissionDenied, ResourceExhausted, RunFailed
 from coord.protocol.locks import LockKind
 from coord.types import KeyValue, SortOrder, SortTarget
@@ -71,7 +72,8 @@ every second."""
 class AlreadyDone(Exception):
     """Raised internally when the caller has nothing to run.
 
-    The period or id has already succeeded, is left to another schedule of the job, or is not due for a retry yet.
+    The period or id has already succeeded, is left to another schedule of the job, is not due for a retry yet, or is
+    past the deadline for its start.
     """
 
 
@@ -124,6 +126,8 @@ class Job:
     """How many seconds the caller waits for the job's lock if it passed no `wait`."""
     called_s: float = 0.0
     has_given_zone: bool = False
+    start_within_s: float = math.inf
+    """How many seconds after its firing a run may still begin."""
     is_supervised: bool = False
     """True if a supervisor makes the call. A supervisor also calls when it starts up, so unlike with cron, the time of
     its call does not show that the schedule has just fired."""
@@ -186,6 +190,7 @@ def job_of(
     unix_time: Clock,
     cron: str | None = None,
     timezone: str | None = None,
+    start_within: float | str | timedelta | None = None,
 ) -> Job:
     """Validate the arguments of a job call, and return them as a `Job`. Raises `ValueError`.
 
@@ -200,13 +205,20 @@ def job_of(
                 "a time zone cannot be used with an id: leave the time zone out, or give the job a schedule instead of "
                 "an id"
             )
+        if start_within is not None:
+            raise ValueError(
+                "start_within= or --start-within cannot be used with an id, which has no scheduled time: leave it out, "
+                "or give the job a schedule instead of an id"
+            )
         return Job(name, checked_name(run_id, "an id"), None, at_most_once, unix_time, _WAIT_S_FOR_ID)
     until_s = now_s = unix_time()
     schedule = schedule_of(every, cron, host_zone(now_s) if timezone is None else zone_of(timezone))
     for _ in range(_WAIT_PERIODS):
         until_s = schedule.next_start(until_s)
     wait_s = max(round(until_s - now_s), _WAIT_S_MIN)
-    return Job(name, schedule.period_at(now_s), schedule, at_most_once, unix_time, wait_s, now_s, timezone is not None)
+    period = schedule.period_at(now_s)
+    within_s = start_within_s(start_within)
+    return Job(name, period, schedule, at_most_once, unix_time, wait_s, now_s, timezone is not None, within_s)
 
 
 @define(eq=False)
@@ -219,6 +231,8 @@ class Caller(Work):
     _runs: list[RunRecord] = field(factory=list, init=False)
     """The job's most recent run records, newest first. The first is this caller's own run."""
     _began_at: float = field(default=0.0, init=False)
+    _start_by: float = field(default=math.inf, init=False)
+    """The deadline for the start of the run, on the session's clock."""
     _versions: Versions = field(factory=Versions, init=False)
     _names_zone: bool = field(default=False, init=False)
     """True if this caller passed a time zone that no earlier caller passed explicitly. It stores that fact even if it
@@ -250,7 +264,12 @@ class Caller(Work):
         # another period or id. Skip that shortcut if the schedule or zone is new, because storing it needs the lock.
         if self.job.schedule is None or (self._versions.has(self.job.schedule) and not self._names_zone):
             yield from self._read_mark(skew, tries_once)
-        if not (yield from super().enter(tries_once=tries_once)):
+        yield from self._read_deadline(tries_once)
+        # A late caller needs the lock only to record that the period was missed, so it waits behind no run.
+        is_late = self._is_late
+        if not (yield from super().enter(tries_once=tries_once or is_late)):
+            if is_late:
+                raise AlreadyDone
             return False
         # Measure this host's clock skew against the cluster again if the last measurement is outdated, because the wait
         # for the job's lock was long or the clock was set meanwhile.
@@ -259,11 +278,22 @@ class Caller(Work):
         # Read the job's stored schedules again, now that this caller holds the job's lock. The first callers of a new
         # job may arrive together from different time zones, and the first to get the lock decides the job's zone.
         yield from self._read_versions(tries_once)
+        yield from self._read_deadline(tries_once)
         try:
             revision = yield from self._check_due(skew, tries_once)
             yield from self._begin(revision, skew, tries_once)
         except FenceLost:
             raise self.key_deleted() from None
+        except RunFailed:
+            if not self._is_late:
+                raise
+            raise AlreadyDone from None
+        if self._is_late:
+            # An outage or a pause has delayed the record of the start beyond the deadline.
+            self._runs[0] = evolve(self._runs[0], status=FAILED, error=NOT_STARTED)
+            self.unrecorded = self._puts()
+            self.withdraw()
+            raise AlreadyDone
         return True
 
     def withdraw(self) -> None:
@@ -296,6 +326,24 @@ class Caller(Work):
 
     def _ask[Answer](self, tries_once: bool, request: Request[Answer]) -> Steps[Answer]:
         return (yield from self.send(request, tries_once)).answer
+
+    @property
+    def _is_late(self) -> bool:
+        return self.lease_deadline.clock() > self._start_by
+
+    def _read_deadline(self, tries_once: bool) -> Steps[None]:
+        """Find the deadline for the start by the leader's clock, so that a host whose clock is behind is late too.
+
+        A user who may not list the job's lock cannot read that clock, and relies on its own.
+        """
+        job = self.job
+        if job.schedule is None or job.start_within_s == math.inf:
+            return
+        try:
+            now_s = (yield from self._ask(tries_once, locks.locks(job.prefix))).now_ms / 1000
+        except PermissionDenied:
+            now_s = job.unix_time()
+        self._start_by = self.lease_deadline.clock() + start_of(job.id, job.schedule.zone) + job.start_within_s - now_s
 
     def _skew(self, tries_once: bool) -> Steps[Skew]:
         if schedule := self.job.schedule:
@@ -379,6 +427,10 @@ class Caller(Work):
             if job.schedule is not None and (known.others(job.schedule) or self._names_zone):
                 yield from self._note_skip(job.schedule, skew, tries_once)
             raise
+        if job.schedule is not None and self._is_late:
+            if last is None:  # otherwise the job's runs already show how the period ended
+                yield from self._note_miss(job.schedule, skew, tries_once)
+            raise AlreadyDone
         if job.schedule is not None and job.at_most_once:
             yield from self._refuse_lost_period(job.schedule, skew, tries_once)
         return revision
@@ -505,28 +557,61 @@ class Caller(Work):
             writes.append(op.put(job.prefix + records.SCHEDULE, due.encode()))
         yield from self.send(requests.txn([], writes, [], fence=self.guard), tries_once)
 
+    def _note_miss(self, schedule: Schedule, skew: Skew, tries_once: bool) -> Steps[None]:
+        """Add the period to the job's runs as missed, unless it fired before the job had this schedule.
+
+        The period gets no mark, so a caller without a deadline can still run it, even at most once.
+        """
+        job = self.job
+        known = self._versions.after_call(schedule, job.called_s, has_run=False)
+        firing_s = start_of(job.id, schedule.zone)
+        writes = [op.put(job.prefix + versions.KEY, known.encode())]
+        earlier = yield from self._earlier_runs(tries_once)
+        if known.version_of(schedule, 0).since_s < firing_s:
+            # A clock that is far behind asks for an old period, which may have succeeded and been pruned.
+            if skew.behind_s or any(run.id == job.id for run in earlier):
+                return
+            who = yield from self._own_name(tries_once)
+            missed = RunRecord(job.id, who, self.create_revision, firing_s * 1000, 0, FAILED, MISSED, False)
+            writes.append(op.put(job.prefix + records.RUNS, marks.encode_runs([missed, *earlier][:RUNS_KEPT])))
+        elif not earlier:
+            # A new job has missed nothing yet. Store when it is due, so that a miss of its next period shows even if
+            # nobody calls then.
+            writes.append(self._put_due(schedule, known, job.called_s - skew.ahead_s + skew.behind_s, 0))
+        yield from self.send(requests.txn([], writes, [], fence=self.guard), tries_once)
+
+    def _earlier_runs(self, tries_once: bool) -> Steps[list[RunRecord]]:
+        (runs,) = yield from self._read([op.get(self.job.prefix + records.RUNS)], tries_once)
+        return [records.ended(run) for run in records.decode(runs.kvs)]
+
+    def _own_name(self, tries_once: bool) -> Steps[str]:
+        lease = yield from self._ask(tries_once, requests.lease_time_to_live(self.lease_deadline.lease, False))
+        return client_name(lease.holder.name if lease.holder else "")
+
+    def _put_due(self, schedule: Schedule, known: Versions, cluster_s: float, written_ms: int) -> Operation:
+        next_ms = int(schedule.next_start(cluster_s) * 1000)
+        overdue_ms = int(known.overdue_at(schedule, cluster_s, self.job.start_within_s) * 1000)
+        due = Due(str(schedule), next_ms, overdue_ms, written_ms, schedule.zone.name)
+        return op.put(self.job.prefix + records.SCHEDULE, due.encode())
+
     def _begin(self, mark_revision: int, skew: Skew, tries_once: bool) -> Steps[None]:
         job = self.job
         if job.schedule is None:
             writes = [] if mark_revision else (yield from self._forget_id(tries_once))
         else:
             writes = yield from self._forget_periods(job.schedule, bool(mark_revision), skew, tries_once)
-        (runs,) = yield from self._read([op.get(job.prefix + records.RUNS)], tries_once)
-        earlier = [records.ended(run) for run in records.decode(runs.kvs)]
+        earlier = yield from self._earlier_runs(tries_once)
         if job.retries is not None:
             now_s = job.unix_time()
             if (due_s := job.retries.due_at_s([run for run in earlier if run.id == job.id], now_s)) > now_s:
                 job.again_at_s = due_s
                 raise AlreadyDone
-        holder = (
-            yield from self._ask(tries_once, requests.lease_time_to_live(self.lease_deadline.lease, False))
-        ).holder
+        who = yield from self._own_name(tries_once)
         if not earlier:
             # On the job's first run, write its catalog marker again, now with the fence. An exhausted quota rejects the
             # unfenced write, but accepts the run's records. Without the marker, a revert of the prefix would undo those
             # records, and the job would run again.
             yield from catalog.declare_job(job.prefix, partial(self._ask, tries_once), self.guard)
-        who = client_name(holder.name if holder else "")
         now_s = job.unix_time()
         is_early = job.is_early(skew.ahead_s)
         if is_early:
@@ -539,11 +624,7 @@ class Caller(Work):
         if job.schedule is not None:
             cluster_s = now_s - skew.ahead_s + skew.behind_s
             known = self._versions.after_call(job.schedule, job.called_s, has_run=True)
-            next_s = job.schedule.next_start(cluster_s)
-            overdue_s = known.overdue_at(job.schedule, cluster_s)
-            zone = job.schedule.zone.name
-            due = Due(str(job.schedule), int(next_s * 1000), int(overdue_s * 1000), own.began_ms, zone)
-            writes.append(op.put(job.prefix + records.SCHEDULE, due.encode()))
+            writes.append(self._put_due(job.schedule, known, cluster_s, own.began_ms))
             writes.append(op.put(job.prefix + versions.KEY, known.encode()))
         # Record the start of the run only if the record of this period or id (`job.mark`) has not changed since it was
         # read. Otherwise a delayed duplicate of this request could overwrite the record of the run's success.

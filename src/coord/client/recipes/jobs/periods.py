@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import re
 import time
 from collections.abc import Iterator
@@ -238,12 +239,31 @@ def firing_at(schedule: Schedule, unix_s: float) -> int:
     return start_of(schedule.period_at(unix_s), schedule.zone)
 
 
+def start_within_s(start_within: float | str | timedelta | None) -> float:
+    """Return a caller's `start_within` in seconds, which is infinite for None. Raises `ValueError` if it is invalid."""
+    if start_within is None:
+        return math.inf
+    if not 0 < (seconds := _seconds(start_within)) <= 366 * _DAY_S:
+        raise ValueError(
+            "start_within= or --start-within must be longer than 0s and at most 366d, such as 90s, 30m or 2h, not "
+            f"{start_within!r:.40}"
+        )
+    return seconds
+
+
+def _seconds(duration: float | str | timedelta) -> float:
+    """Return a duration in seconds, or NaN if it is invalid, which is in no range."""
+    if isinstance(duration, str):
+        with suppress(ValueError, OverflowError):
+            return duration_ns(duration) / 10**9
+    if isinstance(duration, str | bool):
+        return math.nan
+    return duration.total_seconds() if isinstance(duration, timedelta) else duration
+
+
 def _period_s(every: float | str | timedelta) -> int:
-    seconds = every.total_seconds() if isinstance(every, timedelta) else every
-    if isinstance(seconds, str):
-        with suppress(ValueError):
-            seconds = duration_ns(seconds) / 10**9
-    if isinstance(seconds, str | bool) or not 1 <= seconds <= 366 * _DAY_S or seconds % 1:
+    seconds = _seconds(every)
+    if not 1 <= seconds <= 366 * _DAY_S or seconds % 1:
         raise ValueError(
             f"a period must be a whole number of seconds from 1s to 366d, such as 15m, 1h or 1d, not {every!r:.40}"
         )

@@ -192,14 +192,14 @@ class Versions:
         dropped = [one for one in others if one != self.of_last_run][-1:] if len(others) >= _KEPT else []
         return evolve(self, every=[own, *(one for one in others if one not in dropped)])
 
-    def overdue_at(self, schedule: Schedule, now_s: float) -> float:
+    def overdue_at(self, schedule: Schedule, now_s: float, start_within_s: float) -> float:
         """Return the Unix time at which the job counts as overdue if no further run has started.
 
         If a new schedule is still waiting for its first firing, the callers with the old one may disappear. So the
-        latest of their deadlines is used.
+        latest of their deadlines is used. No run can start more than `start_within_s` after its firing.
         """
         new = [one.schedule for one in self.every if not one.has_run and one.since_s <= now_s < one.next_s]
-        return max(one.overdue_at(now_s) for one in (schedule, *new))
+        return max(min(one.overdue_at(now_s), one.next_start(now_s) + start_within_s) for one in (schedule, *new))
 
     def encode(self) -> bytes:
         """Encode the schedules as JSON, for storing in the job's key `KEY`."""

@@ -102,6 +102,7 @@ class BlockingSupervisor:
         every: float | str | timedelta | None = None,
         cron: str | None = None,
         timezone: str | None = None,
+        start_within: float | str | timedelta | None = None,
         at_most_once: bool = False,
         time_limit: float | None = None,
     ) -> None:
@@ -109,10 +110,12 @@ class BlockingSupervisor:
 
         The current period counts too. Unless `at_most_once` is set, work that raises, or lasts longer than `time_limit`
         seconds, is tried again while its period lasts. The pause before that grows from 1 s to 10 minutes.
+
+        With `start_within`, no run or retry begins later than that after its period's firing.
         """
         handler = self._in_thread(work, BlockingRun)
         self._slots.add_only(
-            "job", name, routines.caller(name, handler, every, cron, timezone, at_most_once, time_limit)
+            "job", name, routines.caller(name, handler, every, cron, timezone, start_within, at_most_once, time_limit)
         )
 
     def run(self) -> None:

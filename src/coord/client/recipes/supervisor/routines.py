@@ -18,7 +18,7 @@ from attrs import define
 from coord.client.core.retry import is_at_limit, is_outage
 from coord.client.log import LOG
 from coord.client.recipes.jobs.caller import Caller, Retries, job_of, record_late
-from coord.client.recipes.jobs.periods import schedule_of
+from coord.client.recipes.jobs.periods import schedule_of, start_within_s
 from coord.client.recipes.jobs.zones import host_zone, zone_of
 from coord.client.recipes.lease.deadline import LeaseDeadline
 from coord.client.recipes.partitions import Partition, worker_of
@@ -220,19 +220,21 @@ def caller(
     every: float | str | timedelta | None,
     cron: str | None,
     timezone: str | None,
+    start_within: float | str | timedelta | None,
     at_most_once: bool,
     time_limit: float | None,
 ) -> Routine:
     """Return the routine that calls a job in every period, and retries it until that period has succeeded."""
     checked_name(name, "the name of a job")
     schedule = schedule_of(every, cron, host_zone(time.time()) if timezone is None else zone_of(timezone))
+    start_within_s(start_within)
     durations = Durations(time_limit)
     retries = Retries()
     again_at = 0.0
 
     async def call(slot: Slot, session: Session) -> None:
         nonlocal schedule, again_at
-        job = job_of(name, every, None, at_most_once, time.time, cron, timezone)
+        job = job_of(name, every, None, at_most_once, time.time, cron, timezone, start_within)
         job.is_supervised = True
         job.retries = retries
         try:
