@@ -196,31 +196,39 @@ groups:
           summary: "A user uses 80 % or more of its limit of {{ $labels.limit }}."
           description: "'coord user limit' shows which user. Check its programs for a loop or a leak, or raise the limit."
       # Each member counts all queues and jobs of its cluster, so these four fire once for a cluster.
+      # They also fire for each queue or job that the setting metrics-prefixes selects, with its name in a label.
       - alert: CoordJobOverdue
-        expr: max by (job) (coord_jobs_overdue) > 0
+        expr: max by (job) (coord_jobs_overdue) > 0 or max by (job, job_name) (coord_named_job_overdue) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "A periodic job has not started on time."
+          summary: "A periodic job has not started on time.{{ with $labels.job_name }} The job is {{ . }}.{{ end }}"
           description: "'coord runs' shows which job. Either the programs that start it are not running, or its last run is hanging."
       - alert: CoordJobFails
-        expr: max by (job) (coord_jobs_failing) > 0
+        expr: max by (job) (coord_jobs_failing) > 0 or max by (job, job_name) (coord_named_job_failing) > 0
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "The last run of a job failed, or was lost."
+          summary: "The last run of a job failed, or was lost.{{ with $labels.job_name }} The job is {{ . }}.{{ end }}"
           description: "'coord runs' shows the job, the error and the client."
       - alert: CoordQueueBacklogOld
-        expr: max by (job) (coord_queue_oldest_item_age_seconds) > 900
+        expr: max by (job) (coord_queue_oldest_item_age_seconds) > 900 or max by (job, queue) (coord_named_queue_oldest_item_age_seconds) > 900
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "A queue item has been waiting for a worker for more than 15 minutes."
+          summary: "A queue item has been waiting for a worker for more than 15 minutes.{{ with $labels.queue }} The queue is {{ . }}.{{ end }}"
           description: "'coord queues' shows which queue. Start its workers, or add more."
       - alert: CoordItemsSetAside
-        expr: max by (job) (coord_queue_items{state="set_aside"}) > 0
+        expr: max by (job) (coord_queue_items{state="set_aside"}) > 0 or max by (job, queue) (coord_named_queue_items{state="set_aside"}) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "A queue has set aside items that could not be processed."
+          summary: "A queue has set aside items that could not be processed.{{ with $labels.queue }} The queue is {{ . }}.{{ end }}"
           description: "'coord queues' shows which queue. 'coord queue set-aside' shows the errors, and 'coord queue put-back' retries the items."
+      - alert: CoordNamesLeftOut
+        expr: max by (job) (coord_names_left_out) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "Some of the queues and jobs that metrics-prefixes selects have no metrics of their own."
+          description: "The setting selects more names than a node exports. List narrower prefixes, or delete unused queues and jobs."

@@ -50,6 +50,8 @@ restoreLongRevisions: false
 settings:
   auto-compaction-retention: 24h
   auto-compaction-before-quota: true
+  # The queues and jobs below these prefixes get metrics of their own, and the alerts name them.
+  # metrics-prefixes: shop/,billing/
 
 # Kubernetes does not let these change after the installation. An empty class is the default one.
 storage:

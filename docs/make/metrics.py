@@ -34,7 +34,7 @@ Besides these, there is `etcd_network_active_peers` with the labels `Local` and 
 """
 
 AREAS: Final = {
-    **dict.fromkeys(("queue", "queues", "jobs"), "Queues and jobs"),
+    **dict.fromkeys(("queue", "queues", "jobs", "named", "names"), "Queues and jobs"),
     **dict.fromkeys(("quota", "quotas"), "Quotas"),
     "server": "Member and cluster",
     "network": "Network",
@@ -61,7 +61,7 @@ def _unit(name: str) -> str:
 def page() -> str:
     """Return the text of the page."""
     rows = [
-        (f"coord_{one.name}", one.metadata["type"], one.metadata["label"], one.metadata["help"])
+        (f"coord_{one.name}", one.metadata["type"], one.metadata["label"].replace(", ", "`, `"), one.metadata["help"])
         for one in fields(Metrics)
         if one.metadata
     ]

@@ -86,7 +86,9 @@ def test_metric_names_and_series_are_unique() -> None:
     for attribute in fields(Metrics):
         if attribute.metadata.get("label"):
             value = Histogram() if attribute.metadata["type"] == "histogram" else 1
-            getattr(metrics, attribute.name).update({"a": value, 'odd "b"\\\n': value})
+            count = len(attribute.metadata["label"].split(", "))
+            keys = [text if count == 1 else (text,) * count for text in ("a", 'odd "b"\\\n')]
+            getattr(metrics, attribute.name).update(dict.fromkeys(keys, value))
     families = parsed(render(metrics) + render_process())
 
     assert len({family.name for family in families}) == len(families)

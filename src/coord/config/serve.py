@@ -34,6 +34,7 @@ from coord.limits import (
     MAX_REQUEST_BYTES_DEFAULT,
     MAX_REQUEST_BYTES_MAX,
     MAX_TXN_OPS_DEFAULT,
+    NAMED_IN_METRICS_MAX,
     QUOTA_BACKEND_BYTES_DEFAULT,
     STORE_SYNC_ENTRIES_MAX,
     SUSPICION_S_DEFAULT,
@@ -380,6 +381,12 @@ class ServeConfig:
     etcd_metrics: bool = switch(
         "Logging", "Also export metrics under etcd's names, so that etcd's alerts and dashboards work."
     )
+    metrics_prefixes: tuple[str, ...] = optional_list(
+        "Logging", "PREFIXES", parse.names,
+        "Give the queues and jobs whose names begin with one of these prefixes metrics of their own, up to "
+        f"{NAMED_IN_METRICS_MAX} of them. Comma separated; * matches every name. /metrics needs no login, so anybody "
+        "who can reach it sees those names.",
+    )  # fmt: skip
     sources: Mapping[str, str] = field(factory=dict, eq=False)
     """Maps the name of each option that was set to where it came from, such as `flag`, `environment` or `file`."""
     unrecognized: tuple[str, ...] = field(default=(), eq=False)

@@ -272,6 +272,41 @@ class Metrics:
     jobs: int = _gauge("Number of jobs recorded in the cluster.")
     jobs_failing: int = _gauge("Jobs whose last finished run failed or was lost.")
     jobs_overdue: int = _gauge("Periodic jobs whose next run has not started on time.")
+    named_queue_items: dict[tuple[str, str], int] = field(
+        factory=dict,
+        metadata=_describe(
+            "gauge",
+            "Items in a queue that `metrics-prefixes` selects, by state: waiting, delayed, running or set_aside.",
+            "queue, state",
+        ),
+    )
+    named_queue_oldest_item_age_seconds: dict[str, int] = field(
+        factory=dict,
+        metadata=_describe(
+            "gauge", "Age of the oldest item that is waiting in a queue that `metrics-prefixes` selects, or 0.", "queue"
+        ),
+    )
+    # Prometheus uses the label `job` for the group of scraped nodes.
+    named_job_failing: dict[str, int] = field(
+        factory=dict,
+        metadata=_describe(
+            "gauge",
+            "1 if the last finished run of a job that `metrics-prefixes` selects failed or was lost, else 0.",
+            "job_name",
+        ),
+    )
+    named_job_overdue: dict[str, int] = field(
+        factory=dict,
+        metadata=_describe(
+            "gauge",
+            "1 if the next run of a job that `metrics-prefixes` selects has not started on time, else 0.",
+            "job_name",
+        ),
+    )
+    names_left_out: int = _gauge(
+        "Queues and jobs that `metrics-prefixes` selects, but that have no series of their own because it selects too "
+        "many."
+    )
     queues_and_jobs_counted_at_seconds: int = _gauge(
         "When this member last updated the queue and job metrics, in Unix time, or 0 if it never has. An update needs "
         "a quorum."
@@ -394,7 +429,13 @@ def render(metrics: Metrics, prefix: str = "coord_") -> str:
 def _series(label: str, value: Any) -> Series:
     if not label:
         return [] if value is None else [("", value)]
-    return [(f'{label}="{escape_label(text)}"', one) for text, one in sorted(value.items())]
+    return [(_labels(label, key), one) for key, one in sorted(value.items())]
+
+
+def _labels(label: str, key: str | tuple[str, ...]) -> str:
+    """Format the labels of one series. A metric with several labels, as in `"a, b"`, has tuples as its keys."""
+    pairs = [(label, key)] if isinstance(key, str) else zip(label.split(", "), key, strict=True)
+    return ",".join(f'{name}="{escape_label(text)}"' for name, text in pairs)
 
 
 def _with_labels_of_etcd(metrics: Metrics) -> dict[str, tuple[str, Series]]:

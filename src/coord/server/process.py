@@ -252,7 +252,9 @@ class Process:
         worker = node.env.directory_worker
         node.schedule.second.add(lambda: None if worker.busy_for_s else worker.submit(node.store.measure_disk, ignore))
         nursery.start_soon(poll_reset_file, data_dir, worker, node.service, self.metrics, self.log, name="root reset")
-        nursery.start_soon(count_queues_and_jobs, self.metrics, node, name="queue and job counts")
+        nursery.start_soon(
+            count_queues_and_jobs, self.metrics, node, self.config.metrics_prefixes, name="queue and job counts"
+        )
         if node.options.key:
             keys = ClientKeys(node, listener)
             listener.check_key = self.metrics_listener.check_key = keys.check

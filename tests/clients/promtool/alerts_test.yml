@@ -370,6 +370,54 @@ tests:
               summary: "A queue has set aside items that could not be processed."
               description: "'coord queues' shows which queue. 'coord queue set-aside' shows the errors, and 'coord queue put-back' retries the items."
   - input_series:
+      - {series: 'coord_named_job_overdue{job="a",instance="n1",job_name="report"}', values: 1x40}
+      - {series: 'coord_named_job_overdue{job="a",instance="n2",job_name="report"}', values: 1x40}
+      - {series: 'coord_named_job_failing{job="a",instance="n1",job_name="report"}', values: 0x40}
+      - {series: 'coord_named_job_failing{job="a",instance="n1",job_name="backup"}', values: 1x40}
+      - {series: 'coord_named_queue_oldest_item_age_seconds{job="a",instance="n1",queue="mail"}', values: 901x40}
+      - {series: 'coord_named_queue_oldest_item_age_seconds{job="a",instance="n1",queue="sms"}', values: 900x40}
+      - {series: 'coord_named_queue_items{job="a",instance="n1",queue="mail",state="waiting"}', values: 9x40}
+      - {series: 'coord_named_queue_items{job="a",instance="n1",queue="sms",state="set_aside"}', values: 1x40}
+      - {series: 'coord_names_left_out{job="a",instance="n1"}', values: 1x40}
+      - {series: 'coord_names_left_out{job="b",instance="n3"}', values: 0x40}
+    interval: 1m
+    alert_rule_test:
+      - alertname: CoordJobOverdue
+        eval_time: 24m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: a, job_name: report}
+            exp_annotations:
+              summary: "A periodic job has not started on time. The job is report."
+              description: "'coord runs' shows which job. Either the programs that start it are not running, or its last run is hanging."
+      - alertname: CoordJobFails
+        eval_time: 24m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: a, job_name: backup}
+            exp_annotations:
+              summary: "The last run of a job failed, or was lost. The job is backup."
+              description: "'coord runs' shows the job, the error and the client."
+      - alertname: CoordQueueBacklogOld
+        eval_time: 24m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: a, queue: mail}
+            exp_annotations:
+              summary: "A queue item has been waiting for a worker for more than 15 minutes. The queue is mail."
+              description: "'coord queues' shows which queue. Start its workers, or add more."
+      - alertname: CoordItemsSetAside
+        eval_time: 24m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: a, queue: sms}
+            exp_annotations:
+              summary: "A queue has set aside items that could not be processed. The queue is sms."
+              description: "'coord queues' shows which queue. 'coord queue set-aside' shows the errors, and 'coord queue put-back' retries the items."
+      - alertname: CoordNamesLeftOut
+        eval_time: 24m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: a}
+            exp_annotations:
+              summary: "Some of the queues and jobs that metrics-prefixes selects have no metrics of their own."
+              description: "The setting selects more names than a node exports. List narrower prefixes, or delete unused queues and jobs."
+  - input_series:
       - {series: 'coord_quota_used{instance="n1",unit="bytes"}', values: 80x40}
       - {series: 'coord_quota_limit{instance="n1",unit="bytes"}', values: 100x40}
       - {series: 'coord_quota_used{instance="n1",unit="keys"}', values: 79x40}

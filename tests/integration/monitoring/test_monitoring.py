@@ -140,11 +140,32 @@ def test_one_node_exposes_a_report_and_all_hear_of_the_last(tmp_path: Path, monk
         cluster.cleanup()
 
 
-def test_the_alerts_and_the_dashboard_find_their_metrics_and_labels(cluster: ProcessCluster) -> None:
+@pytest.fixture
+def named(tmp_path: Path) -> Iterator[list[Sample]]:
+    """The series with names, from a node that selects one of its two queues, and a job."""
+    cluster = ProcessCluster(tmp_path, 1, ("--metrics-prefixes=shop/,report",))
+    try:
+        cluster.start()
+        (node,) = cluster.running
+        with coord.connect_sync(node.endpoint, timeout=TIMEOUT_S) as client, client.session(ttl=60) as session:
+            for name in ("bank/mail", "shop/mail"):
+                client.queue(name).put(b"")
+            session.once("report", lambda _: None, id="v1")
+        until(lambda: total(node, "coord_jobs"), TIMEOUT_S, "a count")
+        yield [sample for sample in scrape(node) if sample.name.startswith("coord_named_")]
+    finally:
+        cluster.cleanup()
+
+
+def test_the_alerts_and_the_dashboard_find_their_metrics_and_labels(
+    cluster: ProcessCluster, named: list[Sample]
+) -> None:
+    assert {one.labels.get("queue") or one.labels["job_name"] for one in named} == {"shop/mail", "report"}
+    assert Sample("coord_named_queue_items", {"queue": "shop/mail", "state": "waiting"}, 1) in named
     for node in cluster.running:
         with coord.connect_sync(node.endpoint, timeout=TIMEOUT_S) as client:
             for_commands.send(client, backup_report(60))
-    labels = {sample.name: {"job", *sample.labels} for sample in leader_scrape(cluster)}
+    labels = {sample.name: {"job", *sample.labels} for sample in leader_scrape(cluster) + named}
     (group,) = yaml.safe_load(ALERTS.read_text())["groups"]
     text = " ".join([*(rule["expr"] for rule in group["rules"]), *dashboard_queries()])
     used = re.findall(r"\b((?:coord|grpc_server|process)_\w+)(\{[^}]*\})?", text)

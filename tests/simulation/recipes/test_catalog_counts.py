@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import random
 from contextlib import suppress
+from functools import partial
 from types import SimpleNamespace
 
 import pytest
 import trio
 from attrs import evolve
+from prometheus_client.parser import text_string_to_metric_families
 
 from coord.client import requests
 from coord.client.batched_reads import together
@@ -19,12 +21,12 @@ from coord.client.work_keys.job_status import status_of_all
 from coord.client.work_keys.queue_counts import QueueCounts, counts_at
 from coord.errors import DeadlineExceeded, LockLost, PermissionDenied
 from coord.mvcc.index.key_index import KeyIndex
-from coord.observe.metrics import Metrics
+from coord.observe.metrics import Metrics, render
 from coord.protocol.ops import Method
 from coord.protocol.queues.layout import delayed_id, timed_id
 from coord.server.monitoring import catalog_gauges, metrics
 from simulators.nodes.scenarios.safety import play
-from tests.simulation.recipes.test_jobs import succeed
+from tests.simulation.recipes.test_jobs import fail, succeed
 
 
 def test_a_list_takes_a_few_round_trips_however_many_names_it_has():
@@ -118,7 +120,7 @@ def test_a_list_leaves_out_what_the_user_may_not_read():
     assert list(found) == [0, 2]
 
 
-def with_gauges(scenario):
+def with_gauges(scenario, prefixes=()):
     """`count` updates the gauges, and returns how many queues and jobs it has read."""
 
     def test(monkeypatch):
@@ -133,7 +135,7 @@ def with_gauges(scenario):
             node = cluster.node(await cluster.leader())
             node.env = evolve(node.env, wall_clock=clock.time)
             node.leases.wall_clock = clock.time
-            counter = catalog_gauges.CatalogCounter(Metrics(), node)
+            counter = catalog_gauges.CatalogCounter(Metrics(), node, prefixes)
 
             async def count():
                 read.clear()
@@ -238,3 +240,63 @@ def test_the_index_finds_a_change_in_the_middle_of_a_long_queue():
 
 def test_counting_stays_fresh_within_a_tenth_of_the_time():
     assert [metrics._pause_after(took_s) for took_s in (0, 0.2, 2, 10)] == [5, 10, 30, 90]
+
+
+def named(gauges, name):
+    """Return the values of a metric by their labels, as Prometheus reads them."""
+    families = text_string_to_metric_families(render(gauges).encode().decode())
+    (family,) = (one for one in families if one.name == f"coord_named_{name}")
+    return {" ".join(sample.labels.values()): sample.value for sample in family.samples}
+
+
+@partial(with_gauges, prefixes=("shop/", "b"))
+async def test_only_the_selected_queues_and_jobs_are_named_and_only_while_they_exist(client, session, gauges, count):
+    for name in ("shop", "shop/mail", "shop/mail", "shopping", "a/shop/mail"):
+        await client.queue(name).put(b"")
+    await client.queue("bank").put(b"", delay=600)
+    for name in ("shop/broken", "shop/good", "other"):
+        await session.once(name, succeed, id="a")
+    await client.put("shop/broken/once/runs", b"damaged")
+    await session.once("shop/late", succeed, every=1)
+    with suppress(KeyError):
+        await session.once("shop/failing", fail, id="a")
+    await count()
+    await trio.sleep(20)
+    await count()
+    items = named(gauges, "queue_items")
+    assert len(items) == 3 * 4
+    assert {key: one for key, one in items.items() if one} == {
+        "shop waiting": 1,
+        "shop/mail waiting": 2,
+        "bank delayed": 1,
+    }
+    ages_s = named(gauges, "queue_oldest_item_age_seconds")
+    assert ages_s == pytest.approx({"shop": 20, "shop/mail": 20, "bank": 0}, abs=2)
+    assert ages_s["bank"] == gauges.names_left_out == 0
+    assert named(gauges, "job_failing") == {"shop/broken": 1, "shop/failing": 1, "shop/good": 0, "shop/late": 0}
+    assert named(gauges, "job_overdue") == {"shop/broken": 0, "shop/failing": 0, "shop/good": 0, "shop/late": 1}
+    await client.delete("shop", prefix=True)
+    await count()
+    assert "shop" not in render(gauges)
+
+
+@partial(with_gauges, prefixes=("*",))
+async def test_names_with_odd_bytes_get_distinct_labels(client, session, gauges, count):
+    labels = {b"\xff": r"\xff", rb"\xff": r"\\xff", b'a"\n': r'a"\n', "büro".encode(): "büro"}
+    for name in labels:
+        await client.queue(name).put(b"")
+    await count()
+    assert named(gauges, "queue_oldest_item_age_seconds").keys() == set(labels.values())
+
+
+@partial(with_gauges, prefixes=("q",))
+async def test_the_names_beyond_the_limit_are_left_out_and_counted(client, session, gauges, count):
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(catalog_gauges, "NAMED_IN_METRICS_MAX", 2)
+        for name in ("q4", "q3", "q2", "other"):
+            await client.queue(name).put(b"")
+            await count()
+        await session.once("q1", succeed, id="a")
+        await count()
+    assert [*named(gauges, "job_failing"), *named(gauges, "queue_oldest_item_age_seconds")] == ["q1", "q2"]
+    assert (gauges.names_left_out, gauges.queue_items["waiting"]) == (2, 4)

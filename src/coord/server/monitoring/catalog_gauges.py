@@ -2,15 +2,17 @@
 
 The node reads their state with the client's own code in `client/work_keys/`, by sending requests to itself. It sends
 only a few at a time, so that other requests are served in between (S47). The results are cached, and the key index
-shows which queues and jobs have changed since. The gauges are totals without names, so the number of time series is
-fixed, and the metrics reveal no names.
+shows which queues and jobs have changed since. The metrics need no login, so they name only the queues and jobs that
+the setting `metrics-prefixes` selects.
 """
 
 from __future__ import annotations
 
+import os
 import time
 from collections.abc import Iterable
 from contextlib import suppress
+from heapq import nsmallest
 from typing import Any, Final
 
 import trio
@@ -25,11 +27,13 @@ from coord.client.work_keys.catalog import Entry
 from coord.client.work_keys.job_status import JobStatus, status_or_error
 from coord.client.work_keys.queue_counts import QueueCounts, counts_at
 from coord.errors import ApiError
+from coord.limits import NAMED_IN_METRICS_MAX
 from coord.node.node import Node
 from coord.observe.metrics import Metrics
 from coord.protocol.intervals import prefix_interval
 from coord.protocol.queues.layout import DELAY_S_MAX, delayed_id
 from coord.server.own_requests import reply_of_own_node
+from coord.text.printable import printable
 from coord.types import Revision
 
 _TIMEOUT_S: Final = 10.0
@@ -46,6 +50,12 @@ class _Reading:
     read_at_s: float
     revision: int
 
+    def oldest_age_s(self, now_s: float) -> int:
+        """Return how long the oldest item of a queue has waited by `now_s`, or 0 if there is none."""
+        if not isinstance(self.found, QueueCounts) or self.found.oldest_age_s is None:
+            return 0
+        return max(round(self.found.oldest_age_s + now_s - self.read_at_s), 0)
+
 
 @define(eq=False)
 class CatalogCounter:
@@ -53,6 +63,8 @@ class CatalogCounter:
 
     metrics: Metrics
     node: Node
+    prefixes: tuple[str, ...] = ()
+    """The queues and jobs whose names begin with one of these get series of their own. `*` matches every name."""
     _readings: dict[Entry, _Reading] = field(factory=dict)
     _uncounted: Metrics = field(factory=Metrics)
     """A throwaway `Metrics` object for the node's requests to itself, so that they are not counted as client
@@ -121,18 +133,41 @@ class CatalogCounter:
         metrics = self.metrics
         now_s = time.time()
         readings = self._readings.values()
-        queues = [(one.found, one.read_at_s) for one in readings if isinstance(one.found, QueueCounts)]
+        queues = [one.found for one in readings if isinstance(one.found, QueueCounts)]
         jobs = [one.found for one in readings if isinstance(one.found, JobStatus)]
-        ages_s = [one.oldest_age_s + now_s - at_s for one, at_s in queues if one.oldest_age_s is not None]
         metrics.queues = len(queues)
-        metrics.queue_items = {state: sum(getattr(one, state) for one, _ in queues) for state in metrics.queue_items}
-        metrics.queue_oldest_item_age_seconds = round(max([0.0, *ages_s]))
+        metrics.queue_items = {state: sum(getattr(one, state) for one in queues) for state in metrics.queue_items}
+        metrics.queue_oldest_item_age_seconds = max((one.oldest_age_s(now_s) for one in readings), default=0)
         metrics.jobs = len(readings) - len(queues)
         # A job whose records cannot be parsed counts as failing, because the programs that run it get the same parse
         # error.
         metrics.jobs_failing = metrics.jobs - sum(not job.is_failing for job in jobs)
         metrics.jobs_overdue = sum(job.is_overdue(now_s * 1000) for job in jobs)
         metrics.queues_and_jobs_counted_at_seconds = int(now_s)
+        self._publish_named(now_s)
+
+    def _publish_named(self, now_s: float) -> None:
+        metrics = self.metrics
+        prefixes = tuple(b"" if one == "*" else os.fsencode(one) for one in self.prefixes)
+        # The keys of a queue `shop` lie below `shop/`, so that prefix selects the queue too.
+        selected = [entry for entry in self._readings if (entry.name + b"/").startswith(prefixes)]
+        metrics.names_left_out = max(len(selected) - NAMED_IN_METRICS_MAX, 0)
+        metrics.named_queue_items = {}
+        metrics.named_queue_oldest_item_age_seconds = {}
+        metrics.named_job_failing = {}
+        metrics.named_job_overdue = {}
+        # Choose by name, so that all members name the same queues and jobs.
+        for entry in nsmallest(NAMED_IN_METRICS_MAX, selected):
+            reading = self._readings[entry]
+            found = reading.found
+            # A label must be UTF-8. Backslashes are doubled, so that an escaped byte is never another name.
+            name = printable(entry.name.replace(b"\\", b"\\\\").decode(errors="surrogateescape"))
+            if isinstance(found, QueueCounts):
+                metrics.named_queue_items |= {(name, state): getattr(found, state) for state in metrics.queue_items}
+                metrics.named_queue_oldest_item_age_seconds[name] = reading.oldest_age_s(now_s)
+            else:
+                metrics.named_job_failing[name] = int(isinstance(found, ValueError) or found.is_failing)
+                metrics.named_job_overdue[name] = int(isinstance(found, JobStatus) and found.is_overdue(now_s * 1000))
 
     async def _run[Outcome](self, steps: Steps[Outcome]) -> Outcome:
         try:

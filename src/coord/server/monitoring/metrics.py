@@ -31,17 +31,17 @@ never takes more than 10 % of the node's time. This overrides the usual cap on t
 keeps the numbers fresh for alerts."""
 
 
-async def count_queues_and_jobs(metrics: Metrics, node: Node) -> None:
+async def count_queues_and_jobs(metrics: Metrics, node: Node, prefixes: tuple[str, ...] = ()) -> None:
     """Keep the gauges of queues and jobs up to date, until cancelled.
 
-    Until the first queue or job exists, this makes no requests.
+    Until the first queue or job exists, this makes no requests. `prefixes` is the setting `metrics-prefixes`.
     """
     while True:
         keys = node.machine.index.keys
         if keys.markers or keys.slice(*prefix_interval(JOB_INDEX), 1):
             break
         await trio.sleep(_COUNT_PAUSE_S)
-    counter = CatalogCounter(metrics, node)
+    counter = CatalogCounter(metrics, node, prefixes)
     before_s = 0.0
     while True:
         began_s = trio.current_time()
