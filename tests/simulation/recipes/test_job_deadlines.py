@@ -13,7 +13,7 @@ import trio
 from coord.client.recipes.jobs import caller
 from coord.client.recipes.runner import run
 from coord.client.work_keys.job_status import status_of
-from coord.errors import LockLost, PermissionDenied
+from coord.errors import LockLost, PermissionDenied, RunFailed
 from tests.simulation.recipes.test_job_schedules import FOUR, THREE, utc_host, with_a_job  # noqa: F401
 from tests.simulation.recipes.test_jobs import fail
 
@@ -43,6 +43,7 @@ def test_the_deadline_is_a_number_a_text_or_a_timedelta(given):
 
 @pytest.mark.parametrize("given", [0, -1, True, math.nan, math.inf, "", "30", "soon", "367d", timedelta()])
 def test_a_bad_deadline_is_refused(given):
+    assert caller.job_of("j", 60, None, False, lambda: 6000, start_within="366d")
     with pytest.raises(ValueError, match="must be longer than 0s"):
         caller.job_of("j", 60, None, False, lambda: 6000, start_within=given)
 
@@ -93,6 +94,8 @@ async def test_a_failed_run_is_retried_only_until_the_deadline(job):
     for when in ("1 3:00", "1 3:29"):
         with pytest.raises(KeyError):
             await call(job, when, work=fail)
+    with pytest.raises(RunFailed):
+        await call(job, "1 3:29", at_most_once=True)
     assert [await call(job, "1 3:31", at_most_once=one) for one in (False, True)] == ["", ""]
     assert await outcomes(job) == ["failed KeyError"] * 2
 
