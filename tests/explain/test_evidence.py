@@ -485,3 +485,26 @@ def test_a_member_that_is_started_just_after_its_removal_gets_the_remedy() -> No
     scene.begin(3)
     scene.say(1, "peer.hello.refused", member=3, name="n3", code="removed", reason="stop it")
     assert "n1 refused n3 (removed): stop it." in read(scene.lines)[0][-1].summary
+
+
+@pytest.mark.parametrize("code", ["removed", "other-incarnation", "other-flags"])
+def test_a_refusal_that_may_end_its_process_is_not_called_ongoing(code: str) -> None:
+    scene = Scene()
+    scene.end(3, in_order=True)
+    scene.say(1, "cluster.member.removed", member=3, name="n3")
+    scene.begin(3)
+    scene.say(1, "peer.hello.refused", member=3, name="n3", code=code, reason="stop it")
+    assert read(scene.lines)[0][-1].summary.endswith("The logs do not show that it has ended.")
+
+
+@pytest.mark.parametrize(
+    ("error", "tried"),
+    [("h:1: Connection refused", "h:1"), ("[::1]:2: no answer; http://h:3: closed", "[::1]:2 and http://h:3")],
+)
+def test_a_member_that_cannot_be_reached_is_named_with_the_address(error: str, tried: str) -> None:
+    scene = Scene()
+    scene.end(3, in_order=False)
+    scene.say(1, "peer.link.failed", member=3, name="n3", error=error, is_refused=True)
+    scene.say(1, "peer.link.failed", member=9, name="n9", error="other:9: refused", is_refused=True)
+    (summary,) = (one.summary for one in read(scene.lines)[0] if one.node == "n3")
+    assert summary.endswith(f"A connection to n3 was tried at {tried}, and failed.")

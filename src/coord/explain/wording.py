@@ -7,9 +7,11 @@ lose data.
 from __future__ import annotations
 
 import re
+from collections.abc import Iterator
 from math import inf
 from typing import Final
 
+from coord.explain.event import listed
 from coord.explain.evidence import evidence
 from coord.explain.incident import Incident
 from coord.explain.logs import Finding, Logs, RiskyAdvice
@@ -23,6 +25,11 @@ _LOSES_DATA: Final = re.compile(
 )
 """Matches advice that can lose data. It is needed only for text that an incident quotes from log events, because rules
 mark their own risky advice with the type `RiskyAdvice`."""
+_ADDRESS: Final = re.compile(r"(?:^|; )(\S+:\d+)\b")
+"""Nodes log the addresses of a failed dial only in its error, each at the start of its own part."""
+_UNREACHED: Final = ("partition", "one_way_link", "unknown")
+"""The kinds of faults that a wrong address can cause. Any other absence gets the address only while it lasts."""
+_AWAITED: Final = ("member_added", "not_ready")
 _CHECK: Final = "First check with 'coord top' or 'coord endpoint status --cluster' that the problem still exists."
 _UNKNOWN_END: Final = "Some log lines are missing, so the logs do not show whether this is over."
 _RECOVER: Final = "Run 'coord recover' only if those members are lost for good."
@@ -49,6 +56,8 @@ def incident_of(logs: Logs, finding: Finding, now: Present | None) -> Incident:
     elif ended_s == inf and finding.lasting:
         state = _UNKNOWN_END
     summary = " ".join(filter(None, [finding.cause, finding.length, state, *_costs(logs, finding)]))
+    if finding.kind in _UNREACHED or (ended_s == inf and (finding.away or finding.kind in _AWAITED)):
+        summary = " ".join([summary, *_addresses(logs, finding, summary)])
     is_risky = isinstance(advice, RiskyAdvice) or _quotes_risky_advice(finding, f"{summary} {advice}")
     if state == _UNKNOWN_END or (is_risky and not holds):
         advice = f"{_CHECK} {advice}"
@@ -57,6 +66,20 @@ def incident_of(logs: Logs, finding: Finding, now: Present | None) -> Incident:
     whole = _interval(finding.began_s, ended_s)
     advice = advice.strip()
     return Incident(finding.kind, finding.node, *whole, summary, advice, lines, logs.cluster, intervals, finding.facts)
+
+
+def _addresses(logs: Logs, finding: Finding, summary: str) -> Iterator[str]:
+    """Yield the address at which each member of a finding was last dialed in vain, unless `summary` has that."""
+    names = finding.members | finding.away | {finding.node}
+    dials = (one for one in logs.named("peer.link.failed", until_s=finding.ended_s) if logs.other(one) in names)
+    tried = {
+        logs.other(one): urls
+        for one in dials
+        if logs.end_of([one]) >= finding.began_s and (urls := _ADDRESS.findall(one.text("error")))
+    }
+    for name, urls in sorted(tried.items()):
+        if not all(url in summary for url in urls):
+            yield f"A connection to {name} was tried at {listed(urls)}, and failed."
 
 
 def _interval(began_s: float, ended_s: float) -> tuple[float, float | None]:

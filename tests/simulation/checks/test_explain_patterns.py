@@ -105,7 +105,7 @@ partition = partial(cut, ("n1", "n2"), ("n2", "n1"))
 one_way = partial(cut, ("n1", "n2"))
 MATCHES = [
     (Claim.ONGOING, partition, "partition", ["It is still ongoing"]),
-    (Claim.ONGOING, partial(refusal, "other-incarnation"), "peer_refused", ["It is still ongoing"]),
+    (Claim.ONGOING, partial(refusal, "flags-differ"), "peer_refused", ["It is still ongoing"]),
     (Claim.NO_END, partial(refusal, "copied"), "peer_refused", ["The logs do not show that it has ended"]),
     (Claim.ALREADY_JOINED, keeps_refusing, "peer_refused", ["already-joined"]),
     (Claim.NOT_BACK, majority_stops, "member_restarted", ["It has not come back"]),

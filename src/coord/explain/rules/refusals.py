@@ -11,6 +11,7 @@ from coord.explain.event import LINK_UP, ROLLBACK_CODES, STARTED, Event, listed
 from coord.explain.logs import Finding, Logs, count_of, runs
 from coord.explain.rules.directories import is_by_refuser, may_be_old_boot
 from coord.explain.rules.times import LOADED_S, RETRIES_S, ROUNDING_S, SETTLING_S
+from coord.protocol.peer.hello import RefusalCode
 from coord.reasons import ReasonCode
 
 _PASSING: Final = (
@@ -18,6 +19,8 @@ _PASSING: Final = (
 )  # fmt: skip
 _EARLIER: Final = "earlier-start"
 _COPIED: Final = ("copied", _EARLIER)
+_EXITS: Final = (*_COPIED, *(code for code in RefusalCode if code.is_final))
+"""A process that is refused with one of these codes may exit by itself."""
 _PASSING_S: Final = 10.0
 """Some refusals of a peer's connection, whose codes are listed in `_PASSING`, are normal during a start or a membership
 change, until all members have learned of it. They become an incident if they last this long."""
@@ -138,9 +141,8 @@ def refused_peers(logs: Logs) -> Iterator[Finding]:
             # If a process on a copied data directory was refused, the real member keeps running, so it is not
             # unavailable.
             away = frozenset() if code in _COPIED else alone
-            # Choose the sentence for a refusal with no logged end. A refused process on a copied data directory exits
-            # by itself, so do not claim that its refusal still lasts.
-            lasting = "It is still ongoing." if away else "The logs do not show that it has ended."
+            # The end of a refusal is logged only some seconds after the refused process has exited.
+            lasting = "The logs do not show that it has ended." if code in _EXITS else "It is still ongoing."
             yield Finding(
                 kind="peer_refused",
                 node=None if code == "malformed" else name,

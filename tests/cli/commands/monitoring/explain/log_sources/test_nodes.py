@@ -1,5 +1,7 @@
 """What `coord explain` says of a member that it cannot reach."""
 
+from functools import partial
+
 import pytest
 import trio
 
@@ -39,5 +41,9 @@ def test_a_member_that_answers_only_its_peers_is_named(user):
         assert not await said(FailedPrecondition("a refusal is an answer"))
         await cluster.kill(hidden)
         assert not await said(DeadlineExceeded("no answer"))
+        await trio.sleep(31)  # a node does not search more often
+        connect = partial(cluster.client, user=user, password="secret")
+        asked = await ask_nodes([f"http://{leader}:7379"], lambda urls: connect(endpoints=urls), 30)
+        assert any(f"events of {hidden}: " in one and f"{hidden}:7" in one for one in asked.unseen), asked.unseen
 
     play(scene, 3)

@@ -12,7 +12,7 @@ from contextlib import AbstractAsyncContextManager, suppress
 from typing import Any, Final
 
 import trio
-from attrs import define, field
+from attrs import define, evolve, field
 
 from coord.cli.commands.monitoring.mixed_clusters import why_mixed
 from coord.client.admin.incidents import IncidentsResponse
@@ -103,7 +103,12 @@ class _Asking:
         if view is None or view.requests_per_s is not None:
             return False
         self._note_quorum(url, view)
-        self.own.append((await client.incidents(evidence=True, timeout=self.timeout_s, **self.asked), view))
+        answer = await client.incidents(evidence=True, timeout=self.timeout_s, **self.asked)
+        if answer.silent:
+            members = (await client.member_list(linearizable=False, timeout=self.timeout_s)).members
+            at = {one.name or f"{one.id:x}": f" (its peer URL is {listed(one.peer_urls)})" for one in members}
+            answer = evolve(answer, silent={name: why + at.get(name, "") for name, why in answer.silent.items()})
+        self.own.append((answer, view))
         return True
 
     async def _find_members(self, client: Client, url: str) -> None:
