@@ -1,9 +1,12 @@
 """Sentences about losses that must say no more than their facts record."""
 
+import json
+
 import pytest
 
 from coord.explain.fact_wording import summary_of
 from coord.explain.facts import Facts, How, Loss
+from tests.cli.commands.monitoring.explain.key_history.test_ends import expiry, logged
 
 
 def said(*losses):
@@ -36,3 +39,24 @@ def test_keys_that_a_node_has_not_examined_are_neither_called_locks_nor_counted(
     assert "an instance of the service c and possibly more:" in summary
     assert summary.endswith("No instance of a, b and c was left.")
     assert "lost the lock a, the lock b, the lock c and possibly more:" in said(lost(locks=names, has_more_locks=True))
+
+
+@pytest.mark.parametrize(
+    ("counts", "fields", "items"),
+    [
+        ([1], {}, "an item"),
+        ([8], {}, "8 items"),
+        ([64, 64, 2], {}, "130 items"),
+        ([8], {"unexamined": 1}, "at least 8 items"),
+        ([8], {"event": "client.session.lost"}, "at least 8 items"),
+        ([1], {"event": "lease.mass.expired", "lease": "", "leases": 1}, "at least 1 item"),
+    ],
+)
+def test_the_items_of_a_lost_worker_are_counted(counts, fields, items):
+    (found,) = logged(*(expiry("f", locks=["q/held/owner"] * count) | fields for count in counts))
+    assert f"lost {items} of the queue q" in found.summary
+    assert Facts.imported(json.loads(json.dumps(found.facts.exported()))) == found.facts
+
+
+def test_items_that_an_older_node_has_not_counted_are_not_said_to_be_one():
+    assert "lost at least 1 item of the queue q" in said(lost(locks=("q/held/owner",)))

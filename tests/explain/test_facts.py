@@ -206,7 +206,7 @@ def test_the_released_fields_stay_and_no_other_is_exported(monkeypatch):
     refused_by refusal faulty lacking has_no_line how at_s author operation revision lease broken keys prefix key
     other_keys has_more_keys last_revision is_doubtful is_lost holder grantee role locks awaited elections services
     emptied has_more_locks clients leases holders waited_until_revision is_wait_certain is_other_client is_swept
-    silent_s is_inherited ttl_s was_renewed closed_at_s closed_on report name user address
+    silent_s is_inherited ttl_s was_renewed closed_at_s closed_on report items name user address
     """
     known = {name for kind in (Facts, Cause, Loss, Actor) for name in fields_dict(kind)}
     assert set(released.split()) == PUBLIC_FIELDS <= known

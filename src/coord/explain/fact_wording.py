@@ -100,8 +100,24 @@ def advice_of(facts: Facts) -> str:
 
 def thing_of(name: str, *, is_election: bool = False) -> str:
     """Return a phrase for the lock that is stored under `name`, such as "the job report"."""
-    title = title_of(name, is_election=is_election)
-    return f"{'an' if title.startswith('item') else 'the'} {title}"
+    return f"{'an' if is_claim(name) else 'the'} {title_of(name, is_election=is_election)}"
+
+
+def is_claim(name: str) -> bool:
+    """Return whether the lock that is stored under `name` stands for the claims on a queue's items."""
+    return title_of(name).startswith("item")
+
+
+def _thing_lost(loss: Loss, name: str) -> str:
+    """Like `thing_of`, but count the items of a queue, because all claims on them have the same name."""
+    if not is_claim(name):
+        return thing_of(name, is_election=name in loss.elections)
+    count = dict(loss.items).get(name, 0)
+    if count and not (loss.has_more_locks or loss.has_more_keys or loss.how == How.REPORT):
+        items = "an item" if count == 1 else counted(count, "item")
+    else:
+        items = f"at least {counted(count or 1, 'item')}"
+    return items + title_of(name).removeprefix("item")
 
 
 def wait_of(holder: str, until_revision: int, *, is_certain: bool) -> str:
@@ -172,7 +188,7 @@ def _holder(loss: Loss) -> str:
 
 def _things(loss: Loss) -> str:
     """Return a phrase such as "the lock a and the job b", or an empty string."""
-    things = [thing_of(name, is_election=name in loss.elections) for name in loss.locks]
+    things = [_thing_lost(loss, name) for name in loss.locks]
     if len(things) > 1 and things == [f"the lock {name}" for name in loss.locks]:
         things = [f"the locks {listed(loss.locks)}"]
     things += [f"an instance of the service {name}" for name in loss.services]
@@ -180,7 +196,7 @@ def _things(loss: Loss) -> str:
         return f"the locks of {loss.holders} sessions, such as {listed([*loss.locks, *loss.services][:_EXAMPLES])}"
     if loss.has_more_locks and things:
         # The keys that a node has not examined may be those of locks, of instances, or only of a waiter.
-        some = [thing_of(name, is_election=name in loss.elections) for name in loss.locks[:_EXAMPLES]]
+        some = [_thing_lost(loss, name) for name in loss.locks[:_EXAMPLES]]
         return listed([*(some or things[:_EXAMPLES]), "possibly more"])
     return listed(things) if things else ""
 

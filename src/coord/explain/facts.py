@@ -7,6 +7,7 @@ these fields, and never its text.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Mapping
 from enum import StrEnum
 from typing import Any, Final
@@ -27,7 +28,7 @@ PUBLIC_FIELDS: Final = frozenset({
     "has_more_keys", "last_revision", "is_doubtful", "is_lost", "holder", "grantee", "role", "locks", "awaited",
     "elections", "services", "emptied", "has_more_locks", "clients", "leases", "holders", "waited_until_revision",
     "is_wait_certain", "is_other_client", "is_swept", "silent_s", "is_inherited", "ttl_s", "was_renewed",
-    "closed_at_s", "closed_on", "report",
+    "closed_at_s", "closed_on", "report", "items",
     # Actor
     "name", "user", "address",
 })  # fmt: skip
@@ -122,6 +123,8 @@ class Loss:
     elections: tuple[str, ...] = ()
     services: tuple[str, ...] = ()
     emptied: tuple[str, ...] = ()
+    items: tuple[tuple[str, int], ...] = ()
+    """For those of `locks` that stand for claims on a queue's items, the number of items, if it is known."""
     has_more_locks: bool = False
     clients: tuple[str, ...] = ()
     leases: int = 0
@@ -159,6 +162,7 @@ class Loss:
             name: tuple(dict.fromkeys((*getattr(self, name), *getattr(other, name))))
             for name in ("locks", "awaited", "elections", "services", "emptied")
         }
+        lists["items"] = tuple((Counter(dict(self.items)) | Counter(dict(other.items))).items())
         return evolve(self, has_more_locks=self.has_more_locks or other.has_more_locks, **lists)
 
 
@@ -218,6 +222,8 @@ def _built[Record: ("Actor", "Loss", "Cause", "Facts")](kind: type[Record], data
         value = data[name]
         if isinstance(value, Mapping):
             value = _built(Cause, value) if name == "cause" else _built(Actor, value)
+        elif name == "items":
+            value = tuple(map(tuple, value))
         elif isinstance(value, list | tuple):
             value = tuple(_built(Loss, one) if name == "losses" else one for one in value)
         values[name] = value

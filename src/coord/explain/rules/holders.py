@@ -6,7 +6,7 @@ node saw the loss.
 
 from __future__ import annotations
 
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator
 from math import inf
 from typing import Final
@@ -15,7 +15,7 @@ from attrs import evolve
 
 from coord.explain.counted_lines import COUNTED
 from coord.explain.event import Event
-from coord.explain.fact_wording import TOGETHER_S
+from coord.explain.fact_wording import TOGETHER_S, is_claim
 from coord.explain.facts import Actor, Facts, How, Loss, Why
 from coord.explain.keys import key_of
 from coord.explain.logs import Finding, Logs, runs
@@ -83,6 +83,8 @@ def _loss(event: Event, how: How) -> Loss:
     holder = Actor(event.text("holder"), event.text("holder_user"), event.text("holder_peer"))
     holder = holder if is_taken else Actor.of(event)
     locks = tuple(dict.fromkeys(_held(event)))
+    # A line names a queue once for each claimed item, except for the line that sums up many expiries.
+    claims = Counter(filter(is_claim, _held(event)) if event.name != MASS_EXPIRY else ())
     return Loss(
         how=how,
         at_s=event.at_s,
@@ -94,6 +96,7 @@ def _loss(event: Event, how: How) -> Loss:
         # Before 0.8, log lines did not distinguish locks that were held from locks that were only waited for.
         role="holder or waiter" if is_taken and "awaited" not in event.line else "holder",
         locks=locks,
+        items=tuple(claims.items()),
         awaited=tuple(event.texts("awaited")),
         elections=tuple(lock for lock in locks if f"election {lock}" in event.texts("names")),
         services=tuple(event.texts("services")),
@@ -107,8 +110,9 @@ def _by_lease(losses: Iterable[Loss]) -> tuple[Loss, ...]:
     """Merge the parts of one loss. A lease with many locks is logged in several lines."""
     merged: dict[object, Loss] = {}
     for one in losses:
-        known = merged.setdefault(key := (one.lease or one.at_s, one.revision), one)
-        merged[key] = known.with_things_of(one)
+        known = merged.setdefault(key := (one.lease or one.at_s, one.revision), evolve(one, items=()))
+        items = Counter(dict(known.items)) + Counter(dict(one.items))
+        merged[key] = evolve(known.with_things_of(one), items=tuple(items.items()))
     return tuple(merged.values())
 
 
