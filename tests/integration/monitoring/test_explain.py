@@ -105,6 +105,15 @@ def test_one_endpoint_leads_to_all_members(calm: ProcessCluster, capsys: pytest.
     assert "There is no log of" not in said
 
 
+def test_the_last_holders_are_printed(calm: ProcessCluster, capsys: pytest.CaptureFixture[str]) -> None:
+    endpoint = calm["n1"].endpoint
+    with coord.connect_sync(endpoint, name="backup", timeout=WAIT_S) as client:
+        client.put(f"past/{(lease := client.lease_grant(900).id):x}", b"", lease=lease)
+    assert main(["locks", "break", "past", "--yes", f"--endpoints={endpoint}", "--dial-timeout=60s"]) == 0
+    assert main(["explain", "--lock=past", f"--endpoints={endpoint}", "--dial-timeout=60s"]) == 0
+    assert f": backup at 127.0.0.1 (past/{lease:x}). Broken by " in capsys.readouterr().out
+
+
 @pytest.mark.nightly
 def test_a_member_that_is_restarted(calm: ProcessCluster, capsys: pytest.CaptureFixture[str]) -> None:
     name = calm.followers()[0]

@@ -51,7 +51,7 @@ class _Report:
     """Everything that `coord explain` has found and will print.
 
     `now` describes the cluster's present state, `holders` says who holds the lock, service or key that the user asked
-    about, and `unseen` says what the logs do not cover.
+    about, `past` who held it before, and `unseen` says what the logs do not cover.
     """
 
     explainer: Explainer
@@ -60,6 +60,7 @@ class _Report:
     unseen: list[str]
     now: list[str] = field(factory=list)
     holders: list[str] = field(factory=list)
+    past: list[str] = field(factory=list)
     history: dict[str, Any] | None = None
     """What the store's history says about the lock, service or key in question, for JSON output. None if it was not
     read."""
@@ -96,12 +97,13 @@ def _explain(line: Parsed, settings: Settings) -> None:
     notes = [*result.now, *([] if result.is_own else _counts(result.reader)), *explainer.notes]
     if settings.is_json:
         _show_json(settings.format, result, unseen)
-        for note in (*unseen, *result.holders, *notes):
+        for note in (*unseen, *result.holders, *result.past, *notes):
             show_message(note)
         return
     width = shutil.get_terminal_size().columns if sys.stdout.isatty() else None
     paragraphs = partial(report, width=width, has_evidence=line.on("verbose"))
     lines = [*map(printable, (*unseen, *result.holders)), ""] if unseen or result.holders else []
+    lines += [*result.past, ""] if result.past else []
     lines += list(paragraphs(incidents)) or [_nothing(line, result, bool(unseen)), ""]
     if not line.on("verbose") and not _asked(line):
         lines += folded_changes(explainer.changes, width)
@@ -243,7 +245,10 @@ def _from_cluster(line: Parsed, settings: Settings, times: _Times, question: Que
         result.incidents = answered.incidents
         explainer.changes += answered.changes
         result.unseen = [*answered.unseen, *filter(question.outlasts_history, result.unseen)]
+        losses = [loss for one in answered.incidents if one.facts for loss in one.facts.losses]
+        words.found.past = words.found.past.with_losses(losses)
         result.holders = list(words.present())
+        result.past = list(words.past())
         result.history = words.as_json()
     return result
 
@@ -301,7 +306,7 @@ explain = Command(
 
     With --key, --lock or --service, it first asks the store who holds that name now, and how it was last released or
     lost. The logs then add the reason. Without a quorum, from files, and for the time before the last compaction, only
-    the logs are used.
+    the logs are used. --lock and --service also list the last holders or instances, including those at --until.
 
     --key is another name for --prefix. But it still names the key of a TLS certificate if --cert is given too, or if
     it is a file with a private key.

@@ -8,7 +8,7 @@ written and deleted again since.
 from __future__ import annotations
 
 import os
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Iterator, Sequence
 from math import inf
 from typing import Final
@@ -18,14 +18,13 @@ from attrs import define, evolve, field, frozen
 from coord.cli.commands.monitoring.explain.key_history.ends import End, Holding, Verdict, recipe_of
 from coord.cli.commands.monitoring.explain.key_history.search import Found
 from coord.cli.commands.monitoring.explain.key_history.sentences import Wording
-from coord.client.admin.authors import Author
-from coord.explain.fact_wording import advice_of, summary_of
+from coord.cli.commands.monitoring.explain.key_history.tenures import actor_of, how_of
+from coord.explain.fact_wording import advice_of, is_claim, summary_of
 from coord.explain.facts import Actor, Cause, Facts, How, Loss
 from coord.explain.incident import Incident
 from coord.explain.questions import NAMESPACE_HINT, Question, is_short_stall
 from coord.explain.rules.holders import KINDS
 from coord.mvcc.locks.lock_rules import is_user_agent
-from coord.protocol.authors import CLUSTER, EXPIRY, IMPORT, REVOKE
 from coord.text.durations import span
 from coord.types import host_of
 
@@ -113,7 +112,7 @@ def answer(words: Wording, logs: Logged, cluster: str) -> Answer:
             left.append(_with_only(one, evolve(one.facts, losses=tuple(losses))))
         elif one.facts is None and all(_still_counts(one.kind, at.get("revision", 0), found) for at in one.evidence):
             left.append(one)
-    if not (entries or found.has_keys or found.job or found.queue or left):
+    if not (entries or found.has_keys or found.job or found.queue or left or found.why_not_then):
         hint = "" if words.namespace else f" {NAMESPACE_HINT}"
         result.unseen.append(f"The search of the history and the logs found nothing for that name and time.{hint}")
     for entry in entries.values():
@@ -250,16 +249,14 @@ def _count_omitted(entries: dict[object, _Entry], words: Wording) -> None:
             repeats[entry.kind, entry.is_incident, last.how, last.author.program] = entry
     selected = {end.revision for end in words.found.ends}
     for end in words.found.all_ends:
-        if end.revision in selected or (author := _actor(end.author)) is None:
+        if end.revision in selected or (author := actor_of(end.author)) is None:
             continue
-        own = repeats.get((*_kind_of(words, end), _how(end), author.program))
+        # A claimed item takes one write to begin and another to end, so a count of writes is no count of items.
+        if any(one.is_item for one in end.holdings):
+            continue
+        own = repeats.get((*_kind_of(words, end), how_of(end), author.program))
         if own is not None and end.revision < own.losses[-1].revision:
             own.omitted += len({one.pair.lease for one in end.holdings if one.is_loss} - {0}) or 1
-
-
-def _how(end: End) -> How:
-    kind = end.author.kind if end.author else ""
-    return {EXPIRY: How.EXPIRY, REVOKE: How.REVOKE}.get(kind, How.DELETE if end.main.is_deleted else How.OVERWRITE)
 
 
 def _add(entries: dict[object, _Entry], words: Wording, end: End, lines: list[Loss], logged: Incident | None) -> None:
@@ -307,13 +304,14 @@ def _from_history(words: Wording, end: End) -> Loss:
     # A client of etcd also waits for nested locks, so a key that was first in its own queue need not have held.
     may_be_etcd = main.holder is None or is_user_agent(main.holder.name)
     holder = "holder or waiter" if recipe and recipe.rivals and may_be_etcd and not main.is_loss else "holder"
-    how = _how(end)
+    how = how_of(end)
+    owned = Counter(words.key(one.name) for holding in end.holdings if (one := recipe_of(holding.pair)))
     # After a compaction, the value can be read only from the compaction's revision on.
     last_revision = end.revision - 1 if len(end.holdings) > 1 else max(pair.mod_revision, words.found.compact_revision)
     return Loss(
         how=how,
         at_s=(end.time_ms or 0) / 1000,
-        author=None if how == How.EXPIRY else _actor(end.author),
+        author=None if how == How.EXPIRY else actor_of(end.author),
         revision=end.revision,
         lease=f"{pair.lease:x}" if pair.lease else "",
         key=words.key(pair.key),
@@ -322,20 +320,14 @@ def _from_history(words: Wording, end: End) -> Loss:
         # The value of a lock's key or an instance is of no use without the holder's session.
         last_revision=0 if recipe or end.revision <= words.found.compact_revision else last_revision,
         is_lost=main.is_loss and bool(pair.lease),
-        holder=_actor(main.holder),
+        holder=actor_of(main.holder),
         role="waiter" if main.is_waiter else holder if pair.lease else "previous writer",
         locks=() if recipe and recipe.is_service else names,
+        items=tuple((name, count) for name, count in owned.items() if is_claim(name)),
         services=names if recipe and recipe.is_service else (),
         waited_until_revision=main.waited_until,
         is_wait_certain=main.is_wait_certain and bool(main.is_waiter or main.waited_until),
     )
-
-
-def _actor(author: Author | None) -> Actor | None:
-    if author is None:
-        return None
-    name = {IMPORT: "an import", CLUSTER: "the cluster"}.get(author.kind, author.name)
-    return Actor(name, author.user, author.address)
 
 
 def _with_line(loss: Loss, line: Loss | None, *, is_of_lease: bool) -> Loss:

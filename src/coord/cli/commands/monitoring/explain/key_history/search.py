@@ -10,12 +10,14 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from hashlib import sha256
 from itertools import islice
+from math import inf
 from typing import Final
 
 from attrs import define, evolve, field, frozen
 
 from coord.cli.commands.monitoring.explain.key_history.ends import (
     End,
+    Holding,
     Queues,
     find_ends,
     has_known_permits,
@@ -26,10 +28,11 @@ from coord.cli.commands.monitoring.explain.key_history.ends import (
     worth_telling,
     writes_of,
 )
+from coord.cli.commands.monitoring.explain.key_history.tenures import Past, Tenure, vacancies_of
 from coord.client import requests
 from coord.client.admin import history, listings, locks
 from coord.client.admin.authors import Author
-from coord.client.admin.writes import AuthorSearch, Query, Write, newest_writes
+from coord.client.admin.writes import AuthorSearch, Query, Write, WrittenKey, newest_writes
 from coord.client.responses import RangeResponse
 from coord.client.steps import Steps, ask_once
 from coord.client.txn import interval
@@ -54,6 +57,8 @@ _PRESENT_KEYS_MAX: Final = 10_000
 _QUEUES_READ_MAX: Final = 100
 _HOLDERS_SHOWN: Final = 3
 _WAITERS_SHOWN: Final = 5
+TENURES_SHOWN: Final = 10
+_HOLDERS_THEN_SHOWN: Final = 100
 _VALUES_READ_MAX: Final = 200
 _YEAR_3000_MS: Final = 32_503_680_000_000
 
@@ -146,6 +151,9 @@ class Found:
     """The runs of the job with the queried name, if it has any that are valid and may be read."""
     is_overdue: bool = False
     queue: QueueCounts | None = None
+    past: Past = field(factory=Past)
+    why_not_then: str = ""
+    """The reason why some keys that existed at the newest searched revision were not read, if there is one."""
 
 
 @define
@@ -189,6 +197,8 @@ class Search:
     """The revision of the listing of locks, at which the present keys are read too."""
     _until: int = 0
     """The newest revision to search."""
+    _read_after: int = 0
+    """All writes above this revision were read. Unlike `Found.searched_after`, this reflects `--since` too."""
     _keys_left: int = WRITTEN_KEYS_MAX
 
     def steps(self) -> Steps[Found]:
@@ -216,7 +226,8 @@ class Search:
         writes = _merged(self._ranges)
         newest_first = sorted(filter(recipe_of, present), key=lambda pair: -pair.create_revision)
         in_use_since = {prefix_of(pair.key): pair.create_revision for pair in newest_first}
-        ends = [_with_permits_of_then(end, in_use_since) for end in self._asked(find_ends(writes, then, permits))]
+        read_ends = find_ends(writes, then, permits)
+        ends = [_with_permits_of_then(end, in_use_since) for end in self._asked(read_ends)]
         queues = Queues(present, permits)
         ignored = yield from self._ignored(present)
         ignored_keys = {pair.key for pair in ignored}
@@ -251,6 +262,25 @@ class Search:
         found.ignored_count = len(ignored)
         asked = {pair.key for pair in living}
         found.waiters = [(lock, one) for lock in listed for one in lock.waiters if one.key in asked][:_WAITERS_SHOWN]
+        if self.subject.about != "key":
+            queues_then = Queues(then, permits)
+            lasting = [
+                Holding(
+                    pair=pair,
+                    taken_at=continued.get((pair.key, pair.mod_revision), pair.mod_revision),
+                    is_deleted=False,
+                    is_waiter=queues_then.is_waiter(pair) or (self._until == self._now and pair.key in blocked),
+                    is_last=True,
+                    waited_until=waited_until.get((pair.key, pair.create_revision), 0),
+                    is_wait_certain=has_known_permits(pair, permits),
+                )
+                for pair in then
+                if self._is_listed(pair)
+            ]
+            yield from self._list_tenures(lasting, present, search)
+            # Without `then`, an instance that no searched write has touched would be overlooked.
+            if self.subject.about == "service" and not found.why_not_then and all(one.is_whole for one in read_ends):
+                yield from self._list_vacancies([*self._ended(read_ends), *map(Tenure, lasting)])
         yield from self._ask_connections()
         if self.subject.about == "lock":
             yield from self._ask_job()
@@ -258,11 +288,103 @@ class Search:
             yield from self._ask_queue(listing.now_ms)
         return found
 
+    def _is_listed(self, pair: KeyValue) -> bool:
+        """Return whether a key is that of a contender for the lock in question, or of an instance of the service."""
+        is_instance = (recipe := recipe_of(pair)) is not None and recipe.is_service
+        return bool(pair.lease) and self._concerns(pair) and is_instance == (self.subject.about == "service")
+
+    def _ended(self, ends: Sequence[End]) -> list[Tenure]:
+        pairs = ((one, end) for end in ends for one in end.holdings if self._is_listed(one.pair))
+        return [Tenure(one, evolve(end, holdings=[one])) for one, end in pairs]
+
+    def _list_tenures(self, lasting: list[Holding], present: list[KeyValue], search: AuthorSearch) -> Steps[None]:
+        """Note the last holders. `lasting` has the keys that existed at the newest searched revision."""
+        ended = self._ended(self._found.all_ends)
+        contenders = [*lasting, *(one.holding for one in ended[:TENURES_SHOWN])]
+        ended = [one for one in ended if not one.holding.is_waiter]
+        held = sorted((Tenure(one) for one in lasting if not one.is_waiter), key=lambda one: -one.began)
+        shown = ended[:TENURES_SHOWN]
+        now = {(pair.key, pair.mod_revision) for pair in present}
+        later = []
+        for one in held[: _HOLDERS_THEN_SHOWN if self.subject.until_ms else TENURES_SHOWN]:
+            is_unchanged = (one.holding.pair.key, one.holding.pair.mod_revision) in now
+            later.append(evolve(one, is_current=True) if is_unchanged else (yield from self._with_end(one)))
+        taken = [(one.holding.pair.key, one.holding.taken_at) for one in later]
+        authors = yield from search.find([*taken, *writes_of(one.end for one in later if one.end)])
+        for one in later:
+            end = one.end and judged(one.end, authors)
+            holding = end.main if end else evolve(one.holding, holder=authors.get(one.holding.taken_at))
+            shown.append(evolve(one, holding=holding, end=end))
+        # A write from before the compaction may be only the last of several, and a turn in that time has left no trace.
+        writes = (write for one in self._ranges for write in one.writes if write.revision > self._read_after)
+        times_ms: dict[int, int | None] = {write.revision: write.time_ms for write in writes}
+        times_ms |= {one.end.revision: one.end.time_ms for one in shown if one.end}
+        omitted = len(ended) + len(held) - len(shown)
+        if self.subject.about == "service":
+            shown = yield from self._with_addresses(shown)
+        is_unsure = any((one.is_waiter or one.waited_until) and not one.is_wait_certain for one in contenders)
+        self._found.past = Past(sorted(shown, key=lambda one: one.began), omitted, (), times_ms, is_unsure)
+
+    def _with_end(self, tenure: Tenure) -> Steps[Tenure]:
+        """Add how a holding ended that lasted at the time of `--until`."""
+        pair = tenure.holding.pair
+        is_known, write = yield from self._next_write(
+            _Range(pair.key, False), lambda one: one.after is None or one.after.lease != pair.lease
+        )
+        if write is None:
+            return evolve(tenure, is_current=is_known)
+        holding = evolve(tenure.holding, is_deleted=write.keys[0].after is None)
+        return Tenure(holding, End(write.revision, write.time_ms, [holding]))
+
+    def _next_write(self, keys: _Range, is_wanted: Callable[[WrittenKey], bool]) -> Steps[tuple[bool, Write | None]]:
+        """Return whether the first wanted write after the newest searched revision is known, and that write, if any."""
+        query = Query(keys.key, keys.end, after=self._until, until=self._now, keys_max=_KEYS_OF_WRITE_MAX)
+        first = None
+        while query.until > self._until:
+            page = yield from newest_writes(query)
+            if page.compact_revision > self._until or (page.older > self._until and self.is_late()):
+                return False, None
+            first = next((one for one in reversed(page.writes) if any(map(is_wanted, one.keys))), first)
+            query = evolve(query, until=page.older)
+        return True, first
+
+    def _with_addresses(self, tenures: list[Tenure]) -> Steps[list[Tenure]]:
+        """Add the address of each instance, and drop the keys that discovery has ignored for their values."""
+        kept = []
+        for one in tenures:
+            pair = one.holding.pair
+            options: requests.RangeOptions = {"revision": max(pair.mod_revision, self._found.compact_revision)}
+            try:
+                read = (yield from ask_once(requests.range_(pair.key, options, 0))).kvs
+                kept += [evolve(one, address=valid[0]) for kv in read if (valid := decode_document(kv.value))]
+            except Compacted:
+                kept.append(one)
+        return kept
+
+    def _list_vacancies(self, tenures: list[Tenure]) -> Steps[None]:
+        """Note the last times in which the service had none of the instances in `tenures`."""
+        past = self._found.past
+        times_ms = dict(past.times_ms)
+        vacancies = list(vacancies_of(tenures, self._read_after))
+        if vacancies and vacancies[-1][1] is None:
+            began, _ = vacancies.pop()
+            keys = _Range(self.subject.name.rstrip(b"/") + INSTANCES, True)
+            is_known, write = yield from self._next_write(
+                keys, lambda one: bool(one.after and self._is_listed(one.after))
+            )
+            if write is not None:
+                times_ms[write.revision] = write.time_ms
+                vacancies.append((began, write.revision))
+            elif began:
+                vacancies.append((began, None if is_known else 0))
+        asked = [one for one in vacancies if (times_ms.get(one[1] or 0) or inf) + 1000 > self.subject.since_ms]
+        self._found.past = evolve(past, vacancies=asked[-TENURES_SHOWN:], times_ms=times_ms)
+
     def _note_extent(self, holders: list[KeyValue]) -> None:
         """Note which keys were read, and what they do not show about the holders."""
         found = self._found
         found.searched = [one.key for one in self._ranges]
-        found.has_keys = any(one.present for one in self._ranges)
+        found.has_keys = any(one.present or one.then for one in self._ranges)
         found.has_more_keys = any(one.has_more_keys for one in self._ranges)
         name = self.subject.name.rstrip(b"/")
         is_service = self.subject.about == "service"
@@ -321,6 +443,7 @@ class Search:
         if self._until == self._now and not page.more:
             keys.then = keys.present
         else:
+            yield from self._read_then(keys)
             yield from self._read_queues(keys)
         self._ranges.append(keys)
         return bool(keys.present or keys.writes)
@@ -332,6 +455,17 @@ class Search:
         page = yield from _list(keys, 0)
         self._now = page.header.revision
         return page
+
+    def _read_then(self, keys: _Range) -> Steps[None]:
+        """Read a range's keys as of the newest searched revision."""
+        try:
+            page = yield from _list(keys, self._until)
+        except Compacted:
+            self._found.why_not_then = "the history of that time has been compacted"
+            return
+        keys.then = list(page.kvs)
+        if page.more:
+            self._found.why_not_then = f"only the first {_PRESENT_KEYS_MAX:,} keys were read"
 
     def _read_queues(self, keys: _Range) -> Steps[None]:
         """Read the queues of the locks whose keys were deleted or overwritten, as of the newest searched revision."""
@@ -352,14 +486,15 @@ class Search:
             found.searched_after = max(found.searched_after, page.compact_revision)
             oldest_ms = page.writes[-1].time_ms if page.writes else None
             if page.older <= page.compact_revision or (oldest_ms and oldest_ms + 1000 < self.subject.since_ms):
-                return
+                break
             if self._keys_left <= 0 or self.is_late():
                 if page.older > found.searched_after:
                     found.searched_after = page.older
                     found.oldest_ms = oldest_ms
                 found.is_cut = True
-                return
+                break
             query = evolve(query, until=page.older)
+        self._read_after = max(self._read_after, page.older, page.compact_revision)
 
     def _locks(self) -> Steps[locks.LocksResponse]:
         """Return what `coord locks` lists for the name.

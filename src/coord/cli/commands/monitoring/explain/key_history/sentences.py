@@ -83,6 +83,10 @@ class Wording:
                 f"delayed, {queue.running} running and {queue.set_aside} set aside.{age} 'coord queues' counts them."
             )
 
+    def past(self) -> Iterator[str]:
+        """Yield the lines that list the last holders or instances."""
+        return map(printable, self.found.past.lines(_NOUNS[self.subject.about], self.key))
+
     def _waiter(self, lock: LockStatus, one: LockRequest) -> str:
         """Say what a waiter wants, and name the oldest of the keys that block it."""
         verb = "holds or, if it is an etcd client, waits for" if one.may_hold else "waits for"
@@ -196,6 +200,9 @@ class Wording:
                 f"The history shows at least {found.loss_count:,} deletes or expiries. The older ones may not be "
                 "listed. Use --until to see those."
             )
+        if found.why_not_then and self.subject.until_ms:
+            noun = _NOUNS[self.subject.about]
+            yield f"The {noun}s at the time of --until may be missing, because {found.why_not_then}."
         if found.denied:
             yield (
                 f"You do not have permission to read {listed(map(self.key, found.denied))}, so those keys were not "
@@ -227,6 +234,7 @@ class Wording:
             "ends": list(map(self._end_as_json, found.ends)),
             "searched_after": found.searched_after,
             "compact_revision": found.compact_revision,
+            **found.past.as_json(self.key),
         }
 
     def _end_as_json(self, end: End) -> dict[str, Any]:
