@@ -10,9 +10,10 @@ from coord.cli.commands.monitoring.explain.key_history import search
 from coord.cli.commands.monitoring.explain.key_history.answer import Logged, answer
 from coord.cli.commands.monitoring.explain.key_history.search import TENURES_SHOWN, Subject
 from coord.cli.commands.monitoring.explain.key_history.sentences import Wording
+from coord.cli.commands.monitoring.explain.key_history.tenures import Past, Tenure, vacancies_of
 from coord.client.admin.writes import Query
 from coord.explain.event import show_second
-from coord.explain.facts import How, Loss
+from coord.explain.facts import Actor, How, Loss
 from tests.cli.commands.monitoring.explain.key_history.test_ends import EXPIRY, Store
 from tests.cli.commands.monitoring.explain.key_history.test_search import ask
 from tests.node.inspect.test_holders import play
@@ -238,3 +239,28 @@ def test_the_history_counts_the_items_of_a_lost_worker():
         store.put(key, 1)
     store.delete(*keys, by=EXPIRY)
     assert "lost 3 items of the queue a " in store.answer(about="lock").incidents[0].summary
+
+
+def tenure(began, ended):
+    store = Store()
+    store.put(b"a/1", 1, by=None)
+    store.delete(b"a/1", by=None)
+    (end,) = store.ends()
+    return Tenure(evolve(end.main, taken_at=began), evolve(end, revision=ended) if ended else None)
+
+
+def test_unknown_authors_are_called_unknown_unless_the_logs_have_the_end_of_the_lease():
+    past = Past([tenure(1, 2), tenure(3, 0)])
+    assert list(past.lines("holder", bytes.decode))[1].endswith(
+        "an unknown client (a/1). Deleted by an unknown author."
+    )
+    row = past.as_json(bytes.decode)["last_holders"][0]
+    assert (row["holder"], row["author"], row["address"]) == (None, None, None)
+    ended, lasting = past.with_losses([Loss(how=How.EXPIRY, is_lost=True, lease="1", holder=Actor("app"))]).tenures
+    assert (ended.how, ended.holder.name, lasting.how) == ("expiry", "app", None)
+
+
+def test_a_swap_in_one_write_leaves_no_vacancy_and_one_may_begin_before_the_searched_writes():
+    assert list(vacancies_of([tenure(5, 7), tenure(7, 0)], 0)) == []
+    assert list(vacancies_of([tenure(5, 0)], 4)) == [(0, 5)]
+    assert list(vacancies_of([tenure(5, 0)], 5)) == []
