@@ -15,8 +15,8 @@ from coord.node.deals import oldest, queue_table, stock, table, tables
 from coord.node.deals.table import Caller
 from coord.node.deals.tables import UNUSED_S, Tables
 from coord.protocol.ops import Op
-from coord.protocol.queues.deals import Ask, Dealt, Wanted
-from coord.protocol.queues.layout import DELAY_S_MAX, Record, delayed_id, timed_id
+from coord.protocol.queues.deals import Ask, Dealt, Place, Wanted
+from coord.protocol.queues.layout import DELAY_S_MAX, NO_OLD_IDS, Record, delayed_id, timed_id
 from tests.mvcc.rig import Rig
 
 EPOCH_S = 1_800_000_000
@@ -267,6 +267,83 @@ def test_a_deal_costs_no_more_beside_ten_times_as_many_items(kind):
     assert cost(1500) < 1.3 * cost(150)
 
 
+def test_the_first_deal_of_a_long_queue_reads_only_its_front():
+    def cost(how_many):
+        leader = Leader()
+        leader.put(3, b"q/0/")
+        for _ in range(how_many // 100):
+            leader.put(100)
+        return calls_of(leader.first)
+
+    assert cost(5000) < 1.5 * cost(500)
+
+
+@pytest.mark.usefixtures("small_windows")
+def test_a_large_entry_and_many_contenders_of_a_lock_are_read_in_slices(leader):
+    leader.ask(Wanted.ITEM_NOW)
+    leader.write([(b"q/" + leader.new_id(), b"", LEASE) for _ in range(30)])
+    assert len(list(leader.tables.follow(leader.rig.last))) == 10
+    keys = leader.put(2)
+    leader.settle(UNUSED_S + 1)
+    assert leader.drain() == keys
+
+
+@pytest.mark.usefixtures("small_windows")
+def test_a_delayed_item_that_was_given_back_is_forgotten_when_it_goes(leader):
+    first = leader.delay(1)
+    leader.now += 2
+    assert key_of(leader.ask(hand=50)) == first
+    for seconds in range(100, 110):
+        leader.delay(seconds)
+    leader.tables.give_up(50)
+    next(iter(leader.tables.open.values()))._restock()
+    leader.write(deletes=[first])
+    assert leader.first() is None
+
+
+def test_an_item_is_not_dealt_while_a_worker_has_a_copy_of_it(leader):
+    (key,) = leader.put()
+    held, owner = leader.claim(key)
+    leader.write([key])
+    for gone, found in ((b"other", None), (held, None), (owner, key)):
+        leader.write(deletes=[gone])
+        assert leader.first() == found
+
+
+def test_the_record_of_an_item_that_was_set_aside_is_not_its_record_in_that_queue(leader):
+    item_id = delayed_id(EPOCH_S)
+    leader.write([b"q/" + item_id, (b"q/records/" + item_id, Record("0" * 16, attempts=5).encode())])
+    assert leader.ask()[0][3] == b""
+
+
+def test_keys_with_a_lease_are_neither_reported_nor_found(leader):
+    item_id = leader.new_id()
+    leader.write([(b"q~coord-queue", NO_OLD_IDS), *((b"q/" + one, b"", LEASE) for one in (item_id, b"7" * 16))])
+    assert leader.ask() == [QUEUED]
+    assert leader.ask(Wanted.PLACES, others=[b"q/" + item_id, b"q/x"]) == [
+        [Dealt.GRANTED, [[Place.GONE, b"", 0, b""]] * 2]
+    ]
+
+
+def test_an_old_id_that_is_still_set_aside_was_not_put_back(leader):
+    leader.write([(b"q~coord-queue", NO_OLD_IDS), key := b"q/" + b"7" * 16, b"q/set-aside/" + b"7" * 16])
+    assert leader.ask() == [[Dealt.FOREIGN_KEY, key, True]]
+    assert leader.ask(is_warned=True) == [QUEUED]
+
+
+def test_a_caller_is_queued_and_counted_once_until_the_tables_are_cleared(leader):
+    leader.turn(b"a", b"b")
+    assert (leader.turn(b"a", b"b"), leader.tables.load) == ([QUEUED], 1)
+    leader.tables.read_again()
+    leader.write([b"a"])
+    leader.settle()
+    leader.settle(1)
+    assert leader.tables.load == 0
+    leader.ask()
+    leader.tables.clear()
+    assert (leader.tables.load, leader.tables.open) == (0, {})
+
+
 def test_writes_elsewhere_wake_no_table(leader):
     leader.ask()
     leader.turn(b"k")
@@ -411,7 +488,7 @@ def test_a_caller_with_several_keys_gets_all_at_once_and_is_passed_only_a_few_ti
     ("wanted", "keys", "others"),
     [
         (0, [b"a"], []), (1, [], []), (1, [b"a"], [b"b"]), (2, [b"a", b"b"], []), (3, [], [b"a"]), (3, [b"a"] * 2, []),
-        (4, [], []), (1, ["a"], []), (3, [[]], []), (1, [b""], []), (2, [b"a"], [b"b"] * DEAL_KEYS_MAX),
+        (4, [], []), (5, [], []), (1, ["a"], []), (3, [[]], []), (1, [b""], []), (2, [b"a"], [b"b"] * DEAL_KEYS_MAX),
     ],
 )  # fmt: skip
 def test_wrong_arguments_are_refused(wanted, keys, others):

@@ -12,9 +12,13 @@ import trio
 
 from coord.client.driver import Driver
 from coord.client.updates.aio import Updates
-from coord.errors import DeadlineExceeded, LockUnreachable, PermissionDenied, Unavailable
+from coord.codec import decode
+from coord.errors import Code, DeadlineExceeded, LockUnreachable, PermissionDenied, Unavailable
+from coord.mvcc.auth.store import SYSTEM
+from coord.node.core.request import CallbackSink
 from coord.node.deals.waits import DealWaits
 from coord.protocol.ops import Method
+from coord.protocol.peer.messages import Call
 from simulators.nodes.scenarios.safety import others, play
 from tests.client.updates.rig import add_one, gather
 
@@ -287,6 +291,21 @@ def test_a_lone_worker_that_is_cancelled_after_its_deal_still_gets_the_items_in_
             assert got == [b"a", b"b"]
 
     play(scenario, founds_newest=True)
+
+
+@on(1)
+async def test_a_cancel_ends_a_wait_and_a_member_of_a_later_release_is_refused(cluster, nursery, monkeypatch):
+    node = cluster.node("n1")
+    replies = []
+    sink = CallbackSink(SYSTEM, lambda reply: replies.append(decode(reply)[2:]))
+    for request_id, method, arguments in ((1, Method.DEAL, [1, 7, [b"q/"], [], 500]), (2, Method.CANCEL, [1])):
+        node.dispatcher.dispatch(sink, request_id, method, 1000, arguments)
+        await cluster.advance(0.2)
+    assert (replies[0], replies[1][1][0], callers(cluster)) == ([[1]], Code.CANCELED, 0)
+    monkeypatch.setattr(DealWaits, "_send_reply", lambda _, call, reply: sink.reply(reply))
+    for later in ([9, 7, [], [], 0], [1, 7, [b"q/"], [], 500, False, 1, "more"]):
+        assert node.deals.receive(Call(2, node.member_id, 3, Method.DEAL, 1000, later))
+    assert [error[0] for _, error in replies[2:]] == [Code.INVALID_ARGUMENT, Code.UNIMPLEMENTED]
 
 
 @on(3)

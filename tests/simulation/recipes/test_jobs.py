@@ -323,7 +323,7 @@ async def test_idle_workers_add_no_requests_to_an_item(client, session, nursery)
         await queue.put(b"a")
         await trio.sleep(1)
         requests.append(client._core.next_id() - before)
-        assert len(await keys(client, f"q{workers}/")) == 1, "the claims of one client share one place in line"
+        assert await keys(client, f"q{workers}/") == [], "an idle worker stores nothing"
     assert requests[1] <= requests[0] + 5
 
 
