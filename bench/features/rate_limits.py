@@ -19,7 +19,7 @@ import time
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 import coord
 from harness.cluster import running
@@ -77,7 +77,8 @@ async def of_limits(endpoint: str, name: str, limit: int) -> AsyncIterator[Admit
     from limits.aio.strategies import FixedWindowRateLimiter
     from redis.asyncio import BlockingConnectionPool
 
-    pool = BlockingConnectionPool.from_url(f"redis://{endpoint}")
+    # The annotation of `limits` allows only numbers and text as options, although it passes a pool on to Redis.
+    pool: Any = BlockingConnectionPool.from_url(f"redis://{endpoint}")
     storage = RedisStorage(f"async+redis://{endpoint}", implementation="redispy", connection_pool=pool)
     limiter = FixedWindowRateLimiter(storage)
     item = RateLimitItemPerSecond(limit, PERIOD_S)
