@@ -110,6 +110,21 @@ async def test_of_many_clients_that_put_one_id_one_succeeds(cluster, nursery):
         assert sorted(await gather(*(partial(one.queue("q").remove, "a") for one in clients))) == [False] * 5 + [True]
 
 
+@pytest.mark.parametrize("delays", [(600, 0), (0, 600), (600, 600)])
+@pytest.mark.parametrize("ids", [("a", None), (None, "a")])
+def test_an_item_of_the_same_microsecond_does_not_share_a_name(monkeypatch, ids, delays):
+    @on_a_node
+    async def scenario(client, session):
+        queue = client.queue("q")
+        monkeypatch.setattr(queue._state, "unix_time", lambda: 1e9)
+        for item_id, delay in zip(ids, delays, strict=True):
+            queue._state._last_us = 0  # as in another client
+            await queue.put(b"named" if item_id else b"other", id=item_id, delay=delay)
+        assert [one.value for one in await queue.items() if one.id == "a"] == [b"named"]
+
+    scenario(monkeypatch)
+
+
 @on_a_node
 async def test_a_false_condition_takes_no_id_and_wrong_ids_are_refused(client):
     queue = client.queue("q")

@@ -135,13 +135,16 @@ class QueueState:
                 if not is_declared:
                     self._declared.discard(prefix)
 
-    def new_ids(self) -> Iterator[bytes]:
+    def new_ids(self, *, is_named: bool = False) -> Iterator[bytes]:
         """Yield candidate ids for a new item without end; the caller stops at the first unused one.
 
-        The ids are based on the time, and those of one client always increase.
+        The ids are based on the time, and those of one client always increase. Items with names get the odd
+        microseconds, and other items the even ones. No key shows that a delayed item's first id is in use, so an item
+        without a name could otherwise share its first id with one that has a name, and delete that name when it ends.
         """
         for spread in self._spreads():
             self._last_us = max(self._last_us + 1, int(self.unix_time() * 1e6)) + spread
+            self._last_us += self._last_us % 2 != is_named
             yield timed_id(self._last_us)
 
     def delayed_ids(self, now_s: float, delay_s: float) -> Iterator[bytes]:

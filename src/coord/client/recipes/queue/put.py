@@ -65,7 +65,7 @@ def _put(
     The same goes if another item has the `name`.
     """
     yield from state.declare(prefix, ask_once)
-    first_ids = ids = state.new_ids()
+    first_ids = ids = state.new_ids(is_named=bool(name))
     if delay_s:
         ids = state.delayed_ids((yield from state.now_s(prefix, ask_once)), delay_s)
     sweeps = True
