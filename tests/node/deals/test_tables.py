@@ -243,6 +243,13 @@ def test_an_owner_without_a_lease_is_named_again_if_its_delete_was_lost(leader):
     assert leader.first() == key
 
 
+def test_a_left_over_key_is_given_out_again_if_its_client_has_died(leader):
+    leader.write([b"q/held/owner-" + leader.new_id()])
+    assert leader.ask()[0][0] == Dealt.STALE_KEYS
+    leader.now += 11
+    assert (leader.first(), leader.keys()) == (None, [])
+
+
 def test_large_values_and_records_are_left_out(leader):
     for size, value in ((DEAL_VALUE_BYTES_MAX, bytes(DEAL_VALUE_BYTES_MAX)), (DEAL_VALUE_BYTES_MAX + 1, None)):
         item_id = leader.new_id()

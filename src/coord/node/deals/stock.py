@@ -46,6 +46,8 @@ _DELAYED_MIN: Final = 8
 """At least this many delayed items are known, so that a retry is noticed behind a few other items that are due."""
 _STALE_MAX: Final = 16
 """A client deletes at most this many left-over keys at once, because a transaction has a limit on its operations."""
+_STALE_AGAIN_S: Final = 10.0
+"""A left-over key is given out again after this long, because the client that was to delete it may have died."""
 _ALL: Final[Ranked] = (inf, b"")
 
 
@@ -160,11 +162,13 @@ class Stock:
         return Found(key, record, prefix + HELD_OWNER + stored.first_id.encode())
 
     def take_stale(self) -> list[bytes]:
-        """Return and forget some keys that should be deleted: owners without a lease, and records without an item."""
+        """Return some keys that should be deleted: owners without a lease, and records without an item."""
         found: list[bytes] = []
         while self._stale.ranks and len(found) < _STALE_MAX and (first := self._stale.first())[0] <= self.unix_time():
             del self._stale.ranks[first[1]]
             found += filter(self._is_stale, [first[1]])
+        for key in found:
+            self._stale.add(self.unix_time() + _STALE_AGAIN_S, key)
         return found
 
     def follow(self, key: bytes) -> None:
