@@ -7,6 +7,7 @@ import { session } from "./session.js";
 const MARKER = "~coord-", INDEX = "once/";
 const JOB = /^(.*)\/once\/~coord-job$/s, QUEUE = /^(.*?)\/?~coord-queue$/s;
 const QUEUE_KEY = /^((records\/)?[0-9a-f]{16}$|held\/|waiting\/|set-aside\/)/;
+const NO_OLD_IDS = "no-old-ids";
 const LISTED_MAX = 50;
 
 /**
@@ -20,7 +21,7 @@ export function keyOf(name) {
   return Uint8Array.from(name, (character) => character.charCodeAt(0));
 }
 
-function unlessDenied(error) {
+export function unlessDenied(error) {
   if (error.code !== "PermissionDenied") throw error;
 }
 
@@ -68,13 +69,32 @@ export async function ownerOf(key) {
   const text = nameOf(key);
   for (const { index } of text.matchAll(/\//g)) {
     const name = text.slice(0, index), rest = text.slice(index + 1);
-    if (QUEUE_KEY.test(rest) && ((await exists(`${name}${MARKER}queue`)) || (await exists(`${name}/${MARKER}queue`)))) return { kind: "queue", name };
+    const notes = QUEUE_KEY.test(rest) ? await notesOf(name) : [];
+    if (notes.length && !(isOldId(rest) && notes.includes(NO_OLD_IDS))) return { kind: "queue", name };
     if (rest.startsWith("once/") && (await isJob(name))) return { kind: "job", name };
   }
   // A marker, or an entry in the index of jobs, belongs to what it declares.
   const queue = QUEUE.exec(text)?.[1], job = text.startsWith(INDEX) && text.slice(INDEX.length);
   if (queue !== undefined && (await exists(text))) return { kind: "queue", name: queue };
   return job && (await exists(text)) && (await isJob(job)) ? { kind: "job", name: job } : null;
+}
+
+/** Releases up to 0.4 chose random ids, which a program's own keys can look like. See protocol/queues/layout.py. */
+export function isOldId(id) {
+  return /^(?!ffff)[0-9a-f]{16}(?<!c0d)$/.test(id);
+}
+
+/** Resolves to whether the keys with old ids directly below a queue's name are its items. */
+export async function takesOldIds(name) {
+  const notes = await notesOf(name);
+  return name.endsWith("/set-aside") || (notes.length > 0 && !notes.includes(NO_OLD_IDS));
+}
+
+/** Resolves to the values of a queue's markers: the one below its prefix, and the one beside it. */
+async function notesOf(name) {
+  const keys = [`${name}/${MARKER}queue`, ...(name.endsWith("/") ? [] : [`${name}${MARKER}queue`])];
+  const found = await Promise.all(keys.map((key) => session.client.get(keyOf(key)).catch(unlessDenied)));
+  return found.filter(Boolean).map(({ value }) => nameOf(value.slice(0, NO_OLD_IDS.length + 1)));
 }
 
 async function isJob(name) {

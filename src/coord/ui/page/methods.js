@@ -67,8 +67,8 @@ export async function keyList(prefix, start, limit, search) {
  * Reads several ranges `[start, end, limit, order]` at one revision. Resolves to the count and the first keys of each,
  * without values.
  */
-export async function firstKeys(intervals) {
-  const range = ([start, end, limit, order]) => [RANGE, [start, end, limit, 0, ...order, false, true]];
+export async function firstKeys(intervals, revision = 0) {
+  const range = ([start, end, limit, order]) => [RANGE, [start, end, limit, revision, ...order, false, true]];
   const [, results] = await ask(TXN, [[], intervals.map(range), []]);
   return results.map(([, , [rows, , count]]) => ({ pairs: rows.map((row) => named("key createRevision modRevision version lease", row)), count }));
 }

@@ -7,6 +7,7 @@ import { live } from "../page/live.js";
 import { locks, services } from "../page/methods.js";
 import { NONE, allowed, badge, card, command, loaded, meter, searchField, state, table, time } from "../page/parts.js";
 import { escapeKey, linkToKey, replaceRoute, unescapeKey } from "../page/route.js";
+import { itemsCard } from "./items.js";
 import { queuesCard } from "./queues.js";
 import { runsCard } from "./runs.js";
 
@@ -26,6 +27,7 @@ export function locksView(route) {
       ? [serviceTable(found.services), found.more && h("p.note", CUT)]
       : state("service", none("service"), command("coord register api 10.0.0.5:80"))))),
     queuesCard(nameOf(prefix)),
+    route.queue && itemsCard(route),
     runsCard(nameOf(prefix)),
   ];
 }

@@ -1,16 +1,18 @@
 // The card with the item counts of each queue. protocol/queues/layout.py defines the keys of a queue, and
 // queue_counts.py counts them in the same way.
 
-import { keyOf, nameOf, queues, readEach } from "../page/catalog.js";
+import { isOldId, keyOf, nameOf, queues, readEach, takesOldIds } from "../page/catalog.js";
 import { h } from "../page/dom.js";
 import { hex, number, printable, seconds } from "../page/format.js";
 import { live } from "../page/live.js";
 import { BY_NAME, OLDEST_FIRST, firstKeys, history } from "../page/methods.js";
 import { NONE, allowed, badge, card, loaded, state, table } from "../page/parts.js";
-import { linkToFolder } from "../page/route.js";
+import { escapeKey, linkWith } from "../page/route.js";
 
 const TICKS_PER_MS = 65.536, DELAY_MS_MAX = 30 * 86_400_000;
 const FIRST_KEYS = 100, CLOCK_AHEAD_MS = 86_400_000, READS_MAX = 64, INTERVALS_MAX = 32;
+/** The id for the start of 2026, before which no release put the time into ids. */
+const RUN_START = timedId(Date.UTC(2026, 0));
 
 /** Shows the queues whose names begin with `search`. */
 export function queuesCard(search) {
@@ -51,13 +53,18 @@ async function countsOf(name) {
  */
 async function waitingOf(name, read, nowMs) {
   const withIds = ({ pairs }) => pairs.map((kv) => ({ ...kv, id: nameOf(kv.key).slice(name.length + 1) }));
-  const runEnd = `${hex((nowMs + CLOCK_AHEAD_MS) * 1000, 13)}c0d`;
-  let intervals = [["0", runEnd], [runEnd, "ffff"]];
+  const runEnd = timedId(nowMs + CLOCK_AHEAD_MS);
+  let intervals = [["0", runEnd], [runEnd, "ffff"]], hasOldIds;
+  const isItem = (kv) => hasItemShape(kv) && (hasOldIds || !isOldId(kv.id));
   for (let reads = 1; ; reads++) {
     const pages = await firstKeys([...intervals.map((one) => read(...one)), ...intervals.map((one) => read(...one, FIRST_KEYS, BY_NAME))]);
     const oldest = pages.splice(0, intervals.length);
+    if ([...pages, ...oldest].flatMap(withIds).some(({ id }) => isOldId(id))) hasOldIds ??= await takesOldIds(name);
     const seen = pages.map(withIds).map((first, place) => (first.every(isItem) ? [...first, ...withIds(oldest[place])] : first));
-    intervals = intervals.flatMap((one, place) => aroundForeignKeys(...one, seen[place]));
+    intervals = intervals.flatMap(([start, end], place) => {
+      const after = pages[place].count > FIRST_KEYS && afterOwnKeys(seen[place], isItem, end);
+      return after ? [[after, end]].filter(() => after < end) : aroundForeignKeys(start, end, seen[place], isItem);
+    });
     if (seen.flat().every(isItem) || intervals.length > INTERVALS_MAX || reads === READS_MAX) {
       return { count: oldest.reduce((sum, { count }) => sum + count, 0), pairs: oldest.flatMap(withIds).filter(isItem) };
     }
@@ -65,21 +72,38 @@ async function waitingOf(name, read, nowMs) {
 }
 
 /** The key of a lock's contender can look like an item, but it has a lease. */
-function isItem({ id, lease }) {
+export function hasItemShape({ id, lease }) {
   return !lease && /^[0-9a-f]{16}$/.test(id);
 }
 
+/**
+ * A program may have any number of its own keys with old ids. If all `seen` keys are such, returns the next id at which
+ * items can be, and otherwise null.
+ */
+export function afterOwnKeys(seen, isItem, end) {
+  if (!seen.every((kv) => hasItemShape(kv) && !isItem(kv))) return null;
+  const after = `${seen.at(-1).id}\0`;
+  if (after < RUN_START) return RUN_START;
+  return after > timedId(Date.now() + CLOCK_AHEAD_MS) ? end : after;
+}
+
+/** Returns the range of ids to leave out in order to skip a key, with all that begin in the same foreign way. */
+export function gapFor(id) {
+  const foreign = /^([0-9a-f]{0,15}[^0-9a-f]|.{17})/s.exec(id)?.[0];
+  return foreign ? [foreign, prefixEnd(foreign)] : [id, `${id}\0`];
+}
+
 /** Splits a range of ids at those of the `seen` keys that are not items, and returns the parts that may hold items. */
-function aroundForeignKeys(start, end, seen) {
+function aroundForeignKeys(start, end, seen, isItem) {
   const parts = [];
   let hasItems = false;
   for (const kv of seen) {
     if (isItem(kv)) {
       hasItems = true;
     } else if (kv.id >= start) {
-      const foreign = /^([0-9a-f]{0,15}[^0-9a-f]|.{17})/s.exec(kv.id)?.[0];
-      if (hasItems) parts.push([start, foreign ?? kv.id]);
-      [start, hasItems] = [foreign ? prefixEnd(foreign) : `${kv.id}\0`, false];
+      const [gapStart, gapEnd] = gapFor(kv.id);
+      if (hasItems) parts.push([start, gapStart]);
+      [start, hasItems] = [gapEnd, false];
     }
   }
   return [...parts, [start, end]].filter(([low, high]) => low < high);
@@ -89,7 +113,11 @@ function prefixEnd(prefix) {
   return prefix.replace(/([^\xff])\xff*$/, (_, last) => String.fromCharCode(last.charCodeAt(0) + 1));
 }
 
-function delayedId(timeMs) {
+function timedId(timeMs) {
+  return `${hex(timeMs * 1000, 13)}c0d`;
+}
+
+export function delayedId(timeMs) {
   return `ffff${Math.floor(timeMs * TICKS_PER_MS).toString(16).padStart(12, "0")}`;
 }
 
@@ -105,7 +133,7 @@ async function writtenMs({ key, modRevision }) {
 function queueTable(rows) {
   const counted = (title, field) => ({ title, class: "number", cell: (row) => number(row[field]) });
   return table([
-    { title: "Name", cell: ({ name }) => h("a.mono", { href: linkToFolder(keyOf(`${name}/`)), title: "Show its keys" }, printable(keyOf(name))) },
+    { title: "Name", cell: ({ name }) => h("a.mono", { href: linkWith({ queue: escapeKey(keyOf(name)), aside: "", from: "" }), title: "Show its items" }, printable(keyOf(name))) },
     counted("Waiting", "waiting"),
     counted("Delayed", "delayed"),
     counted("Running", "running"),
