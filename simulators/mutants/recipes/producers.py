@@ -1,4 +1,4 @@
-"""Bugs in a queue's put with `when` and `then`."""
+"""Bugs in a queue's put with `when` and `then`, and in the ids of items."""
 
 from __future__ import annotations
 
@@ -7,8 +7,8 @@ from typing import Final
 from simulators.mutants.hunt import Mutant, Patch, SeedResult
 
 
-def _mutant(name: str, finds: str, old: str, new: str) -> Mutant:
-    return Mutant(name, "recipes", (Patch("coord.client.recipes.queue.put", old, new),), 12, 0, finds)
+def _mutant(name: str, finds: str, old: str, new: str, module: str = "put") -> Mutant:
+    return Mutant(name, "recipes", (Patch(f"coord.client.recipes.queue.{module}", old, new),), 30, 0, finds)
 
 
 MUTANTS: Final = (
@@ -24,6 +24,24 @@ MUTANTS: Final = (
     ),
     _mutant("put again after an answer that is gone", "was told False", "if error.details[1]:", "if False:"),
     _mutant("take a used id for a false condition", "its condition held", "op.txn(when=unused)", "op.txn()"),
+    _mutant("trust that an id is still free", "two items have one id", "[*unchanged, ", "["),
+    _mutant(
+        "remove an item that was just taken",
+        "kept no item from the workers",
+        "[mod_revision(item.key) == item.mod_revision], deletes",
+        "[], deletes",
+        "names",
+    ),
+    _mutant(
+        "look again after a removal", "items were lost", "            return True", "            continue", "names"
+    ),
+    _mutant(
+        "take a name that 2.0 has left for an item",
+        "its id was free",
+        "in (Place.FREE, Place.RUNNING):",
+        "in (Place.FREE, Place.RUNNING) or one.name:",
+        "names",
+    ),
 )
 
 

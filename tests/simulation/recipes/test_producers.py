@@ -1,4 +1,4 @@
-"""Puts into a queue with `when` and `then`, on simulated clusters under faults."""
+"""Puts into a queue with `when` and `then`, or with ids, and removals, on simulated clusters under faults."""
 
 from __future__ import annotations
 
@@ -16,7 +16,9 @@ MORE = long_run(range(1000, 1000 + COVERAGE_SEEDS))
 def test_an_item_and_its_transaction_stay_together_when_answers_are_lost():
     report = run(0, plan=short_plan(0))
     assert report.found == []
-    assert all(report.happened[name] for name in ("puts", "false conditions", "lost fences")), report.happened
+    assert all(report.happened[name] for name in ("puts", "false conditions", "lost fences", "removals")), (
+        report.happened
+    )
 
 
 @pytest.mark.sim
