@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import subprocess
+import time
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import AsyncExitStack, ExitStack, contextmanager
 from functools import partial
@@ -24,6 +25,7 @@ WORK_S = 0.05
 ROUND_TRIP_MS = 20
 WORKER_COUNTS = 1, 16, 100
 GROUP = "workers"
+DELAY_S = 86_400.0
 
 
 async def put_items(client: Client, name: str, count: int) -> None:
@@ -96,6 +98,58 @@ def items_redis(stage: Stage, n: int) -> None:
     stage.time("50 gets", lambda: redis.blpop("q"), times=50)
     fill_stream(redis, "s", 70, bytes(n))
     stage.time("50 claims", partial(claim_from_stream, redis, "s"), times=50)
+
+
+async def put_delayed_items(client: Client, count: int) -> None:
+    """Write the keys that delayed puts with ids leave in the queue `q`. The puts themselves would take minutes."""
+    # An earlier release lacks these names, and must still be able to run the other rows.
+    from coord.client.work_keys.queue_keys import put_name, put_with_record
+    from coord.protocol.queues.layout import Record, delayed_id, timed_id
+
+    now_s = time.time()
+    for batch in batches(count, 30):
+        writes = []
+        for number in batch:
+            first_id, item_id = timed_id(int(now_s * 1e6) - number), delayed_id(now_s + DELAY_S / 2, number)
+            writes += put_with_record(b"q/", item_id, VALUE, Record(first_id.decode(), delay_s=DELAY_S))
+            writes += put_name(b"q/", first_id, item_id, b"old-%d" % number)
+        await client.txn(then=writes)
+
+
+def time_ids(stage: Stage, put: Callable[[str], object], remove: Callable[[str], object]) -> None:
+    for line, call, result in (
+        ("200 puts with an id", put, True),
+        ("200 puts with a taken id", put, False),
+        ("200 removals", remove, True),
+        ("200 removals of nothing", remove, False),
+    ):
+        with stage.timed(line):
+            if any(bool(call(f"new-{number}")) != result for number in range(ITEMS)):
+                raise RuntimeError(f"not all of the {line} have returned {result}")
+
+
+@row(10, 100_000)
+def item_ids(stage: Stage, n: int) -> None:
+    """One producer puts delayed items with ids, and removes them, beside n delayed items."""
+    node = stage.node()
+    jobs = stage.client(node).queue("q")
+    jobs.put(VALUE, delay=DELAY_S)  # the first use of a queue searches it for old ids, so let it be short
+    on_asyncio(node, lambda client: put_delayed_items(client, n))
+    time_ids(stage, lambda name: jobs.put(VALUE, id=name, delay=DELAY_S), jobs.remove)
+
+
+@item_ids.peer("redis")
+def item_ids_redis(stage: Stage, n: int) -> None:
+    """A sorted set has the times at which the items are due, and a hash has their values."""
+    redis = stage.redis()
+    due_s = time.time() + DELAY_S
+    names = [f"old-{number}" for number in range(n)]
+    redis.pipeline().zadd("due", dict.fromkeys(names, due_s)).hset("q", mapping=dict.fromkeys(names, VALUE)).execute()
+    time_ids(
+        stage,
+        lambda name: redis.pipeline().zadd("due", {name: due_s}, nx=True).hsetnx("q", name, VALUE).execute()[0],
+        lambda name: redis.pipeline().zrem("due", name).hdel("q", name).execute()[0],
+    )
 
 
 Call = Callable[[], Awaitable[object]]
