@@ -75,9 +75,12 @@ class ItemIds:
     async def _main(self, randomness: random.Random) -> None:
         with trio.move_on_at(self.deals.ends_at), suppress(CoordError):
             async with self.deals.cluster.client(timeout=randomness.choice((1.0, 4.0))) as client:
+                item_id = randomness.choice(_IDS)
                 while True:
                     await trio.sleep(randomness.choice((0.1, 0.5)))
-                    item_id = randomness.choice(_IDS)
+                    # A put with another id would sweep a left-over name before its own id is tried again.
+                    if randomness.random() < 0.3:
+                        item_id = randomness.choice(_IDS)
                     # The calls overlap, so that they race with each other and with the worker that gets the item.
                     async with trio.open_nursery() as nursery:
                         for _ in range(randomness.randint(1, 3)):
