@@ -46,7 +46,7 @@ async def marker(client):
 
 
 async def first_use(client):
-    await run(client._driver, catalog.declare_queue(b"q/", "", catalog.ask_once))
+    await run(client._driver, catalog.declare_queue(b"q/", "", catalog.ask_once, set()))
 
 
 # -- ids
@@ -362,6 +362,25 @@ async def test_a_long_queue_gets_its_note_later_and_a_programs_value_stays(clien
     await client.put("q~coord-queue", b"mine")
     await first_use(client)
     assert await marker(client) == b"mine"
+
+
+@on_a_node
+async def test_a_cancelled_search_of_a_long_queue_is_not_repeated(client, monkeypatch):
+    monkeypatch.setattr(old_ids, "_PAGE", 2)
+    await client.put_many({"q~coord-queue": b""} | {b"q/" + timed_id(number): b"1" for number in range(5)})
+    state = client.queue("q")._state
+
+    def ask(request):
+        if state._searched:
+            raise TimeoutError
+        return catalog.ask_once(request)
+
+    with pytest.raises(TimeoutError):
+        await run(client._driver, state.declare(b"q/", ask))
+    for _ in range(3):
+        assert (await client.queue("q").get(), await marker(client)) == (b"1", b"")
+    await trio.sleep(61)
+    assert (await client.queue("q").get(), await marker(client)) == (b"1", NO_OLD_IDS)
 
 
 @on_a_node

@@ -94,11 +94,11 @@ class Catalog:
         return self.markers.get(key)
 
 
-def declare_queue(prefix: bytes, user: str, ask: _Read) -> Steps[bool]:
+def declare_queue(prefix: bytes, user: str, ask: _Read, searched: set[bytes]) -> Steps[bool]:
     """Write the marker key that lists a queue in the catalog. Return False if this failed and should be retried soon.
 
     The marker is preferably stored next to the queue's prefix rather than under it, because an etcd lock with the same
-    name would wait forever for any key under the prefix.
+    name would wait forever for any key under the prefix. `searched` is as for `find_old_ids`.
     """
     # Look under the prefix first. Otherwise a user who logs in by certificate, and may only write there, would try the
     # other place and be refused every time.
@@ -111,7 +111,7 @@ def declare_queue(prefix: bytes, user: str, ask: _Read) -> Steps[bool]:
                 readable.insert(0, key)
     if not readable or (marker is not None and marker.value):
         return True
-    found = yield from find_old_ids(prefix, ask)
+    found = yield from find_old_ids(prefix, ask, searched)
     if marker is not None:
         is_same = mod_revision(marker.key) == marker.mod_revision
         return found is not OldIds.NONE or (yield from _write_marker([marker.key], NO_OLD_IDS, is_same))

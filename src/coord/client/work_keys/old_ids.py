@@ -49,8 +49,13 @@ class OldIds(Enum):
     """The only such items are claimed, delayed or set aside."""
 
 
-def find_old_ids(prefix: bytes, ask: Callable[[Request[Any]], Steps[Any]]) -> Steps[OldIds]:
-    """Search a queue for old ids, at one revision."""
+def find_old_ids(prefix: bytes, ask: Callable[[Request[Any]], Steps[Any]], searched: set[bytes]) -> Steps[OldIds]:
+    """Search a queue for old ids, at one revision.
+
+    `searched` collects the prefixes whose search took more than a page. Those are searched again only once they are
+    short. Otherwise a caller that cancels its calls sooner than the search ends would never get to its items.
+    """
+    items_max = _PAGE if prefix in searched else _ITEMS_MAX
     starts = dict.fromkeys((b"", HELD_ITEM, SET_ASIDE), FIRST) | dict.fromkeys(_OF_RECORDS, DELAYED)
     found = OldIds.NONE
     revision = 0
@@ -77,7 +82,7 @@ def find_old_ids(prefix: bytes, ask: Callable[[Request[Any]], Steps[Any]]) -> St
             below = prefix + place
             items = [kv for kv in page.kvs if is_item(kv, below)]
             ids = (first_id_in(kv.value) if place in _OF_RECORDS else kv.key[len(below) :] for kv in items)
-            if any(map(is_old_id, ids)) or (len(items) == _PAGE and page.count > _ITEMS_MAX):
+            if any(map(is_old_id, ids)) or (len(items) == _PAGE and page.count > items_max):
                 if not place:
                     return OldIds.WAITING
                 found = OldIds.ELSEWHERE
@@ -85,6 +90,7 @@ def find_old_ids(prefix: bytes, ask: Callable[[Request[Any]], Steps[Any]]) -> St
                 del starts[place]
             else:
                 starts[place] = start[len(below) :]
+                searched.add(prefix)
         if found is OldIds.ELSEWHERE:
             starts = _of_waiting(starts)
     return found

@@ -94,6 +94,8 @@ class QueueState:
     """For each queue, the key at which the next sweep of names goes on (`names.py`)."""
     _declared: set[bytes] = field(factory=set)
     _declared_until: float = -math.inf
+    _searched: set[bytes] = field(factory=set)
+    """The prefixes of the long queues that this client has begun to search for old ids."""
     _last_us: int = 0
     _leader_clock: LeaderClock = field(factory=lambda: LeaderClock(_CLOCK_KEPT_S))
 
@@ -130,7 +132,7 @@ class QueueState:
             is_declared = False
             try:
                 of_queue = prefix[:-1].removesuffix(b"/" + SET_ASIDE[:-1]) + b"/"
-                is_declared = yield from declare_queue(of_queue, self.user, ask)
+                is_declared = yield from declare_queue(of_queue, self.user, ask, self._searched)
             finally:
                 if not is_declared:
                     self._declared.discard(prefix)
