@@ -194,6 +194,15 @@ async def test_an_item_that_2_0_puts_back_has_its_id_again_and_leaves_a_newer_on
 
 
 @on_a_node
+async def test_items_are_listed_if_a_transaction_has_room_for_fewer_reads(client, monkeypatch):
+    monkeypatch.setattr(listing, "_GETS_MAX", 1_000)
+    ids = [f"{number:03}" for number in range(130)]
+    for item_id in ids:
+        await client.queue("q").put(b"", id=item_id)
+    assert [one.id for one in await client.queue("q").items()] == ids
+
+
+@on_a_node
 async def test_items_are_listed_in_pages_past_other_keys(client, session, monkeypatch):
     monkeypatch.setattr(listing, "_PAGE_ITEMS", 2)
     queue = client.queue("q")

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from contextlib import suppress
-from itertools import batched
 from typing import Final, Literal, cast
 
 from attrs import define, frozen
@@ -17,7 +16,7 @@ from coord.client.responses import ranges_of
 from coord.client.steps import Steps, ask_once
 from coord.client.txn import integer
 from coord.client.work_keys.old_ids import ItemRule
-from coord.errors import Compacted
+from coord.errors import Compacted, InvalidArgument
 from coord.protocol.queues.layout import (
     DELAYED,
     END,
@@ -138,8 +137,16 @@ class _Listing:
 
 def values_of(keys: list[bytes], revision: int = 0) -> Steps[list[bytes]]:
     """Read the values of small keys. That of an absent key is empty."""
-    values = []
-    for some in batched(keys, _GETS_MAX, strict=False):
-        pages = ranges_of((yield from ask_once(requests.txn([], [op.get(key, revision=revision) for key in some], []))))
+    values: list[bytes] = []
+    gets_max = _GETS_MAX
+    while gets := [op.get(key, revision=revision) for key in keys[len(values) : len(values) + gets_max]]:
+        try:
+            pages = ranges_of((yield from ask_once(requests.txn([], gets, []))))
+        except InvalidArgument:
+            # The member may have a lower `max-txn-ops` or `max-request-bytes`.
+            if len(gets) == 1:
+                raise
+            gets_max = len(gets) // 2
+            continue
         values += [page.kvs[0].value if page.kvs else b"" for page in pages]
     return values
