@@ -46,7 +46,7 @@ async def marker(client):
 
 
 async def first_use(client):
-    await run(client._driver, catalog.declare_queue(b"q/", "", catalog.ask_once))
+    await run(client._driver, catalog.declare_queue(b"q/", "", catalog.ask_once, set()))
 
 
 # -- ids
@@ -206,6 +206,15 @@ async def test_an_item_that_2_0_puts_back_has_its_id_again_and_leaves_a_newer_on
     assert await queue.put(b"second", id="a", delay=100)
     await put_back_as_2_0(client, first_id)
     assert (await queue.get(), await queue.put(b"", id="a")) == (b"first", False)
+
+
+@on_a_node
+async def test_items_are_listed_if_a_transaction_has_room_for_fewer_reads(client, monkeypatch):
+    monkeypatch.setattr(listing, "_GETS_MAX", 1_000)
+    ids = [f"{number:03}" for number in range(130)]
+    for item_id in ids:
+        await client.queue("q").put(b"", id=item_id)
+    assert [one.id for one in await client.queue("q").items()] == ids
 
 
 @on_a_node
@@ -377,6 +386,25 @@ async def test_a_long_queue_gets_its_note_later_and_a_programs_value_stays(clien
     await client.put("q~coord-queue", b"mine")
     await first_use(client)
     assert await marker(client) == b"mine"
+
+
+@on_a_node
+async def test_a_cancelled_search_of_a_long_queue_is_not_repeated(client, monkeypatch):
+    monkeypatch.setattr(old_ids, "_PAGE", 2)
+    await client.put_many({"q~coord-queue": b""} | {b"q/" + timed_id(number): b"1" for number in range(5)})
+    state = client.queue("q")._state
+
+    def ask(request):
+        if state._searched:
+            raise TimeoutError
+        return catalog.ask_once(request)
+
+    with pytest.raises(TimeoutError):
+        await run(client._driver, state.declare(b"q/", ask))
+    for _ in range(3):
+        assert (await client.queue("q").get(), await marker(client)) == (b"1", b"")
+    await trio.sleep(61)
+    assert (await client.queue("q").get(), await marker(client)) == (b"1", NO_OLD_IDS)
 
 
 @on_a_node
