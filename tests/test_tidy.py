@@ -165,7 +165,7 @@ RUNNING_NODES = {
     "cli.commands.monitoring.explain.key_history.own_releases",
     "cli.commands.monitoring.explain.key_history.search",
     "cli.commands.monitoring.explain.key_history.sentences",
-    "cli.commands.monitoring.explain.key_history.tenures",
+    "cli.commands.monitoring.explain.key_history.periods",
     "cli.commands.monitoring.explain.report",
 }
 """Commands that run nodes or work on their files, and so may load more than a client."""

@@ -11,7 +11,7 @@ from coord.cli.global_flags import Settings
 
 from .test_command import commands, coord
 
-WITH_ANY_WORDS = ("coord lock", "coord member remove")
+WITH_ANY_WORDS = ("coord lock", "coord member remove", "coord queue put-back")
 
 
 class Connected(Exception):

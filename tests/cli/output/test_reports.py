@@ -19,7 +19,7 @@ from tests.cli.test_command import commands
 Run = Callable[[str], list[str]]
 
 REPORTS = (
-    "runs", "quota list", "queues", "queue set-aside q",
+    "runs", "quota list", "queues", "queue set-aside q", "queue list q",
     "alarm list", "auth check", "auth status", "cert show", "check perf --duration=100ms", "clients", "diff --from=1",
     "discover api", "du", "endpoint hashkv", "endpoint health", "endpoint status", "explain", "get k", "history k",
     "lease list", "lease timetolive 1", "locks", "member list", "recover --show restored", "role get r", "role list",
@@ -35,7 +35,7 @@ OTHERS = {
     "reset-root", "require", "unregister", "init", "invite", "join", "leave",
     "restore", "revert", "revoke", "revoke-permission", "revoke-role", "save", "serve", "txn", "update", "version",
     "watch", "dns", "render", "renumber", "put-back", "set", "close", "apply", "work", "member", "prepare",
-    "unblock", "delay-stop", "fetch", "increment",
+    "unblock", "delay-stop", "fetch", "increment", "adopt",
 }  # fmt: skip
 """The last words of the commands that change something, go on running, or print a fixed text."""
 

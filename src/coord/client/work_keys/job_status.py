@@ -10,7 +10,7 @@ from coord.client.batched_reads import together
 from coord.client.steps import Steps
 from coord.client.txn import Key
 from coord.client.work_keys import catalog, records
-from coord.client.work_keys.records import FAILED, LOST, MISSED, RUNNING, Due, RunRecord
+from coord.client.work_keys.records import FAILED, LOST, RUNNING, Due, RunRecord
 
 
 @frozen
@@ -29,7 +29,8 @@ class JobStatus:
         """Return True if a run should have begun by now."""
         if self.due is None or (self.due.written_ms and not self.runs):
             return False
-        began_ms = next((run.began_ms for run in self.runs if run.error != MISSED), 0)
+        # The record of a missed period has no fence, and is no run.
+        began_ms = next((run.began_ms for run in self.runs if run.fence), 0)
         # Each run should store the job's next deadline (`due`), but clients of release 0.4 do not. So if the latest run
         # began later than the run that stored the deadline, postpone the deadline by the difference.
         return now_ms > self.due.overdue_ms + max(0, began_ms - self.due.written_ms)

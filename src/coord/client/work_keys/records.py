@@ -37,6 +37,8 @@ class RunRecord:
     client: str
     """The name of the client that executed this run of the job."""
     fence: int
+    """The fencing token of the run. It is 0 for a period that had no run because of `start_within`, and `began_ms` is
+    then the period's firing."""
     began_ms: int
     """When the run began, as Unix time on the clock of the client that ran it."""
     took_ms: int
@@ -44,10 +46,8 @@ class RunRecord:
     status: str
     """`running`, `succeeded`, `failed`, or `lost` if it lost its lock before it had recorded its end."""
     error: str
-    """For a failed run: the command's exit status, or the class name of the exception.
-
-    It is `missed its start deadline` for a period that had no run because of `start_within`. Then `began_ms` is the
-    period's firing."""
+    """For a failed run: the command's exit status, or the class name of the exception. For a period that had no run:
+    `missed its start deadline`."""
     is_early: bool
     """True if the run began before its period did, because the client's clock was far ahead of the cluster's."""
 

@@ -10,7 +10,6 @@ import { session } from "../page/session.js";
 
 const RUNS_MAX = 20;
 const TONES = new Map([["running", "info"], ["succeeded", "good"], ["failed", "bad"], ["lost", "warn"]]);
-const MISSED = "missed its start deadline";
 /** Stands in for the newest run of a job that is overdue before it has ever run. */
 const NO_RUN = { id: "", client: "", status: "no run yet", error: "", place: 0, isOverdue: true };
 
@@ -48,7 +47,7 @@ function isOverdue(schedule, runs) {
   try {
     const due = JSON.parse(lenient(schedule));
     if (due.written_ms && !runs.length) return false;
-    const beganMs = runs.find((run) => run.error !== MISSED)?.began_ms ?? 0;
+    const beganMs = runs.find((run) => run.fence)?.began_ms ?? 0;
     return Date.now() > due.overdue_ms + Math.max(0, beganMs - due.written_ms);
   } catch {
     return false;

@@ -572,7 +572,7 @@ class Caller(Work):
             if skew.behind_s or any(run.id == job.id for run in earlier):
                 return
             who = yield from self._own_name(tries_once)
-            missed = RunRecord(job.id, who, self.create_revision, firing_s * 1000, 0, FAILED, MISSED, False)
+            missed = RunRecord(job.id, who, 0, firing_s * 1000, 0, FAILED, MISSED, False)
             writes.append(op.put(job.prefix + records.RUNS, marks.encode_runs([missed, *earlier][:RUNS_KEPT])))
         elif not earlier:
             # A new job has missed nothing yet. Store when it is due, so that a miss of its next period shows even if

@@ -16,9 +16,9 @@ from typing import Final
 from attrs import define, evolve, field, frozen
 
 from coord.cli.commands.monitoring.explain.key_history.ends import End, Holding, Verdict, recipe_of
+from coord.cli.commands.monitoring.explain.key_history.periods import actor_of, how_of
 from coord.cli.commands.monitoring.explain.key_history.search import Found
 from coord.cli.commands.monitoring.explain.key_history.sentences import Wording
-from coord.cli.commands.monitoring.explain.key_history.tenures import actor_of, how_of
 from coord.explain.fact_wording import advice_of, is_claim, summary_of
 from coord.explain.facts import Actor, Cause, Facts, How, Loss
 from coord.explain.incident import Incident

@@ -28,7 +28,7 @@ from coord.cli.commands.monitoring.explain.key_history.ends import (
     worth_telling,
     writes_of,
 )
-from coord.cli.commands.monitoring.explain.key_history.tenures import Past, Tenure, vacancies_of
+from coord.cli.commands.monitoring.explain.key_history.periods import Past, Period, vacancies_of
 from coord.client import requests
 from coord.client.admin import history, listings, locks
 from coord.client.admin.authors import Author
@@ -57,7 +57,7 @@ _PRESENT_KEYS_MAX: Final = 10_000
 _QUEUES_READ_MAX: Final = 100
 _HOLDERS_SHOWN: Final = 3
 _WAITERS_SHOWN: Final = 5
-TENURES_SHOWN: Final = 10
+PERIODS_SHOWN: Final = 10
 _HOLDERS_THEN_SHOWN: Final = 100
 _VALUES_READ_MAX: Final = 200
 _YEAR_3000_MS: Final = 32_503_680_000_000
@@ -277,10 +277,10 @@ class Search:
                 for pair in then
                 if self._is_listed(pair)
             ]
-            yield from self._list_tenures(lasting, present, search)
+            yield from self._list_periods(lasting, present, search)
             # Without `then`, an instance that no searched write has touched would be overlooked.
             if self.subject.about == "service" and not found.why_not_then and all(one.is_whole for one in read_ends):
-                yield from self._list_vacancies([*self._ended(read_ends), *map(Tenure, lasting)])
+                yield from self._list_vacancies([*self._ended(read_ends), *map(Period, lasting)])
         yield from self._ask_connections()
         if self.subject.about == "lock":
             yield from self._ask_job()
@@ -293,20 +293,20 @@ class Search:
         is_instance = (recipe := recipe_of(pair)) is not None and recipe.is_service
         return bool(pair.lease) and self._concerns(pair) and is_instance == (self.subject.about == "service")
 
-    def _ended(self, ends: Sequence[End]) -> list[Tenure]:
+    def _ended(self, ends: Sequence[End]) -> list[Period]:
         pairs = ((one, end) for end in ends for one in end.holdings if self._is_listed(one.pair))
-        return [Tenure(one, evolve(end, holdings=[one])) for one, end in pairs]
+        return [Period(one, evolve(end, holdings=[one])) for one, end in pairs]
 
-    def _list_tenures(self, lasting: list[Holding], present: list[KeyValue], search: AuthorSearch) -> Steps[None]:
+    def _list_periods(self, lasting: list[Holding], present: list[KeyValue], search: AuthorSearch) -> Steps[None]:
         """Note the last holders. `lasting` has the keys that existed at the newest searched revision."""
         ended = self._ended(self._found.all_ends)
-        contenders = [*lasting, *(one.holding for one in ended[:TENURES_SHOWN])]
+        contenders = [*lasting, *(one.holding for one in ended[:PERIODS_SHOWN])]
         ended = [one for one in ended if not one.holding.is_waiter]
-        held = sorted((Tenure(one) for one in lasting if not one.is_waiter), key=lambda one: -one.began)
-        shown = ended[:TENURES_SHOWN]
+        held = sorted((Period(one) for one in lasting if not one.is_waiter), key=lambda one: -one.began)
+        shown = ended[:PERIODS_SHOWN]
         now = {(pair.key, pair.mod_revision) for pair in present}
         later = []
-        for one in held[: _HOLDERS_THEN_SHOWN if self.subject.until_ms else TENURES_SHOWN]:
+        for one in held[: _HOLDERS_THEN_SHOWN if self.subject.until_ms else PERIODS_SHOWN]:
             is_unchanged = (one.holding.pair.key, one.holding.pair.mod_revision) in now
             later.append(evolve(one, is_current=True) if is_unchanged else (yield from self._with_end(one)))
         taken = [(one.holding.pair.key, one.holding.taken_at) for one in later]
@@ -325,16 +325,16 @@ class Search:
         is_unsure = any((one.is_waiter or one.waited_until) and not one.is_wait_certain for one in contenders)
         self._found.past = Past(sorted(shown, key=lambda one: one.began), omitted, (), times_ms, is_unsure)
 
-    def _with_end(self, tenure: Tenure) -> Steps[Tenure]:
+    def _with_end(self, period: Period) -> Steps[Period]:
         """Add how a holding ended that lasted at the time of `--until`."""
-        pair = tenure.holding.pair
+        pair = period.holding.pair
         is_known, write = yield from self._next_write(
             _Range(pair.key, False), lambda one: one.after is None or one.after.lease != pair.lease
         )
         if write is None:
-            return evolve(tenure, is_current=is_known)
-        holding = evolve(tenure.holding, is_deleted=write.keys[0].after is None)
-        return Tenure(holding, End(write.revision, write.time_ms, [holding]))
+            return evolve(period, is_current=is_known)
+        holding = evolve(period.holding, is_deleted=write.keys[0].after is None)
+        return Period(holding, End(write.revision, write.time_ms, [holding]))
 
     def _next_write(self, keys: _Range, is_wanted: Callable[[WrittenKey], bool]) -> Steps[tuple[bool, Write | None]]:
         """Return whether the first wanted write after the newest searched revision is known, and that write, if any."""
@@ -348,10 +348,10 @@ class Search:
             query = evolve(query, until=page.older)
         return True, first
 
-    def _with_addresses(self, tenures: list[Tenure]) -> Steps[list[Tenure]]:
+    def _with_addresses(self, periods: list[Period]) -> Steps[list[Period]]:
         """Add the address of each instance, and drop the keys that discovery has ignored for their values."""
         kept = []
-        for one in tenures:
+        for one in periods:
             pair = one.holding.pair
             options: requests.RangeOptions = {"revision": max(pair.mod_revision, self._found.compact_revision)}
             try:
@@ -361,11 +361,11 @@ class Search:
                 kept.append(one)
         return kept
 
-    def _list_vacancies(self, tenures: list[Tenure]) -> Steps[None]:
-        """Note the last times in which the service had none of the instances in `tenures`."""
+    def _list_vacancies(self, periods: list[Period]) -> Steps[None]:
+        """Note the last times in which the service had none of the instances in `periods`."""
         past = self._found.past
         times_ms = dict(past.times_ms)
-        vacancies = list(vacancies_of(tenures, self._read_after))
+        vacancies = list(vacancies_of(periods, self._read_after))
         if vacancies and vacancies[-1][1] is None:
             began, _ = vacancies.pop()
             keys = _Range(self.subject.name.rstrip(b"/") + INSTANCES, True)
@@ -378,7 +378,7 @@ class Search:
             elif began:
                 vacancies.append((began, None if is_known else 0))
         asked = [one for one in vacancies if (times_ms.get(one[1] or 0) or inf) + 1000 > self.subject.since_ms]
-        self._found.past = evolve(past, vacancies=asked[-TENURES_SHOWN:], times_ms=times_ms)
+        self._found.past = evolve(past, vacancies=asked[-PERIODS_SHOWN:], times_ms=times_ms)
 
     def _note_extent(self, holders: list[KeyValue]) -> None:
         """Note which keys were read, and what they do not show about the holders."""

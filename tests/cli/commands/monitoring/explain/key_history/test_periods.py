@@ -8,9 +8,9 @@ from attrs import evolve
 
 from coord.cli.commands.monitoring.explain.key_history import search
 from coord.cli.commands.monitoring.explain.key_history.answer import Logged, answer
-from coord.cli.commands.monitoring.explain.key_history.search import TENURES_SHOWN, Subject
+from coord.cli.commands.monitoring.explain.key_history.periods import Past, Period, vacancies_of
+from coord.cli.commands.monitoring.explain.key_history.search import PERIODS_SHOWN, Subject
 from coord.cli.commands.monitoring.explain.key_history.sentences import Wording
-from coord.cli.commands.monitoring.explain.key_history.tenures import Past, Tenure, vacancies_of
 from coord.client.admin.writes import Query
 from coord.explain.event import show_second
 from coord.explain.facts import Actor, How, Loss
@@ -144,13 +144,13 @@ def test_the_first_of_the_later_ends_counts_and_a_search_without_time_claims_non
 
 def test_a_long_list_is_cut_but_has_all_who_were_there_at_until():
     async def scene(stage):
-        keys = [await stage.join("a/read") for _ in range(TENURES_SHOWN + 1)]
+        keys = [await stage.join("a/read") for _ in range(PERIODS_SHOWN + 1)]
         assert (await stage.periods())[0] == "From <1> until now"
         for key in keys:
             await stage.leave(key)
         heading, oldest, *rest = stage.shown(await stage.ask())
-        assert ("found 1 other." in heading, oldest[:8], len(rest)) == (True, "From <1>", TENURES_SHOWN - 1)
-        assert len(await stage.periods(until=TENURES_SHOWN)) == len(keys)
+        assert ("found 1 other." in heading, oldest[:8], len(rest)) == (True, "From <1>", PERIODS_SHOWN - 1)
+        assert len(await stage.periods(until=PERIODS_SHOWN)) == len(keys)
 
     staged(scene)
 
@@ -172,7 +172,7 @@ def test_a_service_has_its_addresses_and_its_times_without_an_instance():
         history = (await stage.ask("service", until=3)).as_json()
         assert [one["address"] for one in history["last_holders"]] == ["h:1", "h:2"]
         assert [one["is_current"] for one in history["without_instance"]] == [False]
-        assert len((await stage.ask("service")).found.past.tenures) == 3
+        assert len((await stage.ask("service")).found.past.periods) == 3
 
     staged(scene)
 
@@ -209,10 +209,10 @@ def test_a_loss_in_the_logs_overrides_what_looks_like_a_release():
     async def scene(stage):
         await stage.leave(key := await stage.join())
         past = (await stage.ask()).found.past
-        loss = Loss(how=How.BREAK, is_lost=True, lease=key[2:], revision=past.tenures[0].end.revision)
-        assert past.with_losses([loss]).tenures[0].how == "break"
+        loss = Loss(how=How.BREAK, is_lost=True, lease=key[2:], revision=past.periods[0].end.revision)
+        assert past.with_losses([loss]).periods[0].how == "break"
         others = [evolve(loss, **one) for one in ({"lease": "1"}, {"revision": 0}, {"is_lost": False})]
-        assert past.with_losses([*others, evolve(loss, how=How.REPORT)]).tenures[0].how == "release"
+        assert past.with_losses([*others, evolve(loss, how=How.REPORT)]).periods[0].how == "release"
 
     staged(scene)
 
@@ -241,26 +241,26 @@ def test_the_history_counts_the_items_of_a_lost_worker():
     assert "lost 3 items of the queue a " in store.answer(about="lock").incidents[0].summary
 
 
-def tenure(began, ended):
+def period(began, ended):
     store = Store()
     store.put(b"a/1", 1, by=None)
     store.delete(b"a/1", by=None)
     (end,) = store.ends()
-    return Tenure(evolve(end.main, taken_at=began), evolve(end, revision=ended) if ended else None)
+    return Period(evolve(end.main, taken_at=began), evolve(end, revision=ended) if ended else None)
 
 
 def test_unknown_authors_are_called_unknown_unless_the_logs_have_the_end_of_the_lease():
-    past = Past([tenure(1, 2), tenure(3, 0)])
+    past = Past([period(1, 2), period(3, 0)])
     assert list(past.lines("holder", bytes.decode))[1].endswith(
         "an unknown client (a/1). Deleted by an unknown author."
     )
     row = past.as_json(bytes.decode)["last_holders"][0]
     assert (row["holder"], row["author"], row["address"]) == (None, None, None)
-    ended, lasting = past.with_losses([Loss(how=How.EXPIRY, is_lost=True, lease="1", holder=Actor("app"))]).tenures
+    ended, lasting = past.with_losses([Loss(how=How.EXPIRY, is_lost=True, lease="1", holder=Actor("app"))]).periods
     assert (ended.how, ended.holder.name, lasting.how) == ("expiry", "app", None)
 
 
 def test_a_swap_in_one_write_leaves_no_vacancy_and_one_may_begin_before_the_searched_writes():
-    assert list(vacancies_of([tenure(5, 7), tenure(7, 0)], 0)) == []
-    assert list(vacancies_of([tenure(5, 0)], 4)) == [(0, 5)]
-    assert list(vacancies_of([tenure(5, 0)], 5)) == []
+    assert list(vacancies_of([period(5, 7), period(7, 0)], 0)) == []
+    assert list(vacancies_of([period(5, 0)], 4)) == [(0, 5)]
+    assert list(vacancies_of([period(5, 0)], 5)) == []

@@ -28,7 +28,7 @@ _ENDINGS: Final = {
 
 
 @frozen
-class Tenure:
+class Period:
     """One client's time as a holder or an instance. Without an `end`, that time lasted beyond the searched writes."""
 
     holding: Holding
@@ -62,7 +62,7 @@ class Tenure:
 class Past:
     """The last holders or instances, oldest first. `times_ms` has only the revisions whose times may be stated."""
 
-    tenures: Sequence[Tenure] = ()
+    periods: Sequence[Period] = ()
     omitted: int = 0
     vacancies: Sequence[tuple[int, int | None]] = ()
     """The revisions between which a service had no instance. A vacancy without an end lasts, and 0 is not known."""
@@ -78,14 +78,14 @@ class Past:
             lease = f"{end.main.pair.lease:x}"
             return next((one for one in lost if one.lease == lease and one.revision in revisions), None)
 
-        return evolve(self, tenures=[evolve(one, logged=logged(one.end)) if one.end else one for one in self.tenures])
+        return evolve(self, periods=[evolve(one, logged=logged(one.end)) if one.end else one for one in self.periods])
 
     def lines(self, noun: str, key: Callable[[bytes], str]) -> Iterator[str]:
         """Yield the list for the terminal. `noun` is `holder` or `instance`, and `key` adds the namespace to a key."""
-        if self.tenures:
+        if self.periods:
             more = f" The search found {counted(self.omitted, 'other')}. Use --until to see earlier ones."
             yield f"The last {noun}s, oldest first.{more if self.omitted else ''}"
-        for one in self.tenures:
+        for one in self.periods:
             holding = one.holding
             until = self._time(one.end.revision if one.end else None if one.is_current else 0)
             details = [key(holding.pair.key), one.address]
@@ -121,7 +121,7 @@ class Past:
                 "how": one.how,
                 "author": asdict(one.end.author) if one.end and one.end.author else None,
             }
-            for one in self.tenures
+            for one in self.periods
         ]
         return {
             "last_holders": holders,
@@ -131,10 +131,10 @@ class Past:
         }
 
 
-def vacancies_of(tenures: Iterable[Tenure], read_after: int) -> Iterator[tuple[int, int | None]]:
-    """Yield the revisions between which none of `tenures` lasted. Writes up to `read_after` are not known."""
+def vacancies_of(periods: Iterable[Period], read_after: int) -> Iterator[tuple[int, int | None]]:
+    """Yield the revisions between which none of `periods` lasted. Writes up to `read_after` are not known."""
     reached = 0
-    for one in sorted(tenures, key=lambda one: one.began):
+    for one in sorted(periods, key=lambda one: one.began):
         # The time before a service's very first instance is of no interest.
         if one.began > max(reached, read_after) and (reached or read_after):
             yield reached, one.began
