@@ -128,6 +128,7 @@ _PRINTERS: Final[Mapping[str, tuple[str, str]]] = {
     "jsonl": ("coord.cli.output.jsonl", "JsonLinesPrinter"),
     "table": ("coord.cli.output.table", "TablePrinter"),
 }
+_SCREEN_PRINTER: Final = ("coord.cli.output.screen", "ScreenPrinter")
 
 
 @frozen
@@ -150,6 +151,8 @@ class Settings:
     given: Profile = field(default=Profile(()), kw_only=True)
     """Only the values that were given in flags and environment variables, without those of the profile file."""
     follows_members: bool = field(default=True, kw_only=True)
+    is_for_person: bool = field(default=False, kw_only=True)
+    """True if stdout is a terminal and no format was chosen. Only then may the output differ from that for a pipe."""
     _asked: dict[str, str] = field(factory=dict, repr=False, eq=False, alias="asked")
     """Passwords that were typed at the prompt, by user. Copies of the settings share this dict, so that a command
     prompts only once."""
@@ -161,7 +164,7 @@ class Settings:
         result. Raises `CommandError` if the format does not exist or does not support `method`.
         """
         self._check_format()
-        module, name = _PRINTERS[self.format]
+        module, name = _SCREEN_PRINTER if self.is_for_person else _PRINTERS[self.format]
         made = getattr(import_module(module), name)
         if not hasattr(made, method):
             raise CommandError(
@@ -348,6 +351,7 @@ def settings_of(line: Parsed, environ: Mapping[str, str] | None = None, *, has_p
         in_effect = {"endpoints": profile.endpoints, "profile": profile.path, "namespace": profile.namespace or ""}
         _show_values(values | in_effect)
     has_dial_timeout = "dial-timeout" in line.given or environ.get("COORD_DIAL_TIMEOUT")
+    has_format = "write-out" in line.given or environ.get("COORD_WRITE_OUT", "").strip()
     return Settings(
         profile.endpoints,
         values["command-timeout"],
@@ -361,6 +365,7 @@ def settings_of(line: Parsed, environ: Mapping[str, str] | None = None, *, has_p
         profile=profile,
         given=given,
         follows_members=values["follow-members"],
+        is_for_person=not has_format and sys.stdout.isatty(),
     )
 
 

@@ -17,6 +17,7 @@ from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Final
 lazy from traceback import format_exception
 
+from coord.cli.terminal import Tone, toned
 from coord.command_base.errors import EXIT_INPUT, CommandError
 from coord.text.printable import printable
 from coord.text.redaction import redact
@@ -26,6 +27,7 @@ if TYPE_CHECKING:
 
 MESSAGE_WAIT_S: Final = 2.0
 """How long a write to stderr may block when nobody is reading it. After that, the message is dropped."""
+_LABEL_TONES: Final[dict[str, Tone]] = {"Error": "bad", "Warning": "warning"}
 _CHUNK_BYTES: Final = 4096
 """A pipe that polls as writable takes this much at once (PIPE_BUF)."""
 
@@ -62,7 +64,10 @@ def show(data: bytes) -> None:
 
 def show_message(text: str) -> None:
     """Write `text` to stderr as a single line, with secrets redacted and unprintable characters escaped."""
-    print(printable(redact(text)), file=sys.stderr, flush=True)
+    label, colon, rest = printable(redact(text)).partition(":")
+    if colon and label in _LABEL_TONES:
+        label, colon = toned(label + colon, _LABEL_TONES[label], sys.stderr), ""
+    print(label + colon + rest, file=sys.stderr, flush=True)
 
 
 def show_progress(text: str) -> None:

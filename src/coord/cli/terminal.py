@@ -8,6 +8,8 @@ from typing import Final, Literal, TextIO
 import click
 
 type Tone = Literal["good", "warning", "bad", "strong"]
+CHANGE_TONES: Final[dict[str, Tone]] = {"added": "good", "changed": "warning", "removed": "bad"}
+"""The colours of the lines of a diff."""
 _COLOURS: Final = {"good": "green", "warning": "yellow", "bad": "red"}
 
 

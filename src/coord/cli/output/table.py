@@ -7,7 +7,7 @@ The frame copies that of etcdctl byte for byte, with its wrapping and alignment,
 from __future__ import annotations
 
 import sys
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from itertools import zip_longest
 from typing import Final
 
@@ -60,8 +60,17 @@ def render(header: Sequence[str], body: Sequence[rows.Row]) -> bytes:
     return text_lines([ruler, head, ruler, *map(_line, cells), ruler])
 
 
-def align(header: Sequence[str], body: Sequence[rows.Row], *, columns: int = sys.maxsize) -> list[str]:
-    """Return the lines of a table without a frame. Columns that do not fit a terminal `columns` wide are dropped."""
+def align(
+    header: Sequence[str],
+    body: Sequence[rows.Row],
+    *,
+    columns: int = sys.maxsize,
+    paint: Callable[[str, str], str] | None = None,
+) -> list[str]:
+    """Return the lines of a table without a frame. Columns that do not fit a terminal `columns` wide are dropped.
+
+    `paint` gets the title of a column and the escaped text of one of its cells, and may add a colour to that text.
+    """
     lines = [[title.lstrip(">").upper() for title in header], *([printable(cell) for cell in row] for row in body)]
     texts = [""] * len(lines)
     used = 0
@@ -72,9 +81,11 @@ def align(header: Sequence[str], body: Sequence[rows.Row], *, columns: int = sys
         # text column is kept if its first 8 characters fit.
         if place and used + (width if is_number else min(width, 8)) > columns:
             break
-        texts = [
-            f"{text}{pad(one[place], width, is_right=is_number)}  " for text, one in zip(texts, lines, strict=True)
-        ]
+        cells = [pad(one[place], width, is_right=is_number) for one in lines]
+        if paint:
+            for number, one in enumerate(lines[1:], 1):
+                cells[number] = cells[number].replace(one[place], paint(header[place], one[place]), 1)
+        texts = [f"{text}{cell}  " for text, cell in zip(texts, cells, strict=True)]
         used += width + 2
     return [text.rstrip() for text in texts] if body else []
 

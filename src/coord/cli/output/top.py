@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Iterator, Sequence
+from functools import partial
 from textwrap import wrap
 from typing import Any, Final
 
@@ -32,6 +33,7 @@ _FAINT: Final = "2"
 _STYLES: Final = {"healthy": "1;32", "degraded": "1;33"}
 _ALERT: Final = "1;31"
 _NAME_COLUMNS_MAX: Final = 36
+_INCIDENT_LINES_MAX: Final = 2
 
 
 @define
@@ -69,7 +71,7 @@ def layout(view: View, columns: int, rows: int | None = None) -> list[Line]:
         *([_section("Fullest quotas", view.quotas, _quotas, columns)] if has_quotas else ()),
         _section("Busiest clients", view.clients, _clients, columns),
         _section("Locks with waiters", view.locks, _locks, columns),
-        _section("Latest incidents", view.incidents, _incidents, columns),
+        _section("Latest incidents", view.incidents, partial(_incidents, is_short=rows is not None), columns),
     ]
     # Omit this section unless there are user limits, since most clusters have none.
     if view.limits.answer:
@@ -214,10 +216,18 @@ def _locks(response: LocksResponse, columns: int) -> Iterator[Line]:
         yield "There are more locks: see 'coord locks'", _FAINT
 
 
-def _incidents(response: IncidentsResponse, columns: int) -> Iterator[Line]:
+def _incidents(response: IncidentsResponse, columns: int, *, is_short: bool) -> Iterator[Line]:
+    is_cut = False
     for one in reversed(response.incidents):
         began = short_time(one.began_ms, int(time.time() * 1000))
-        yield from _wrapped(f"{began} {one.summary}", columns)
+        lines = _wrapped(f"{began} {one.summary}", columns)
+        # One long incident must not push the others, and the other sections, off the screen.
+        if is_short and len(lines) > _INCIDENT_LINES_MAX:
+            is_cut = True
+            lines[_INCIDENT_LINES_MAX - 1 :] = [(f"{lines[_INCIDENT_LINES_MAX - 1][0]} …", "")]
+        yield from lines
+    if is_cut:
+        yield "For the whole text, see 'coord explain'", _FAINT
     if not response.incidents:
         yield "No incident.", ""
     if response.unseen:

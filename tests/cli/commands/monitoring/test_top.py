@@ -48,6 +48,16 @@ def test_any_text_fits_any_terminal_and_no_number_is_cut(columns: int, rows: int
         assert {"Busiest clients", "Locks with waiters", "Latest incidents"} <= set(lines)
 
 
+def test_a_long_incident_leaves_room_for_the_others_on_a_screen() -> None:
+    view = busy_view()
+    incidents = [Incident("member_died", "n2", 0, None, f"{name} {'word ' * 200}end", "", []) for name in "AB"]
+    view.incidents = Part(IncidentsResponse(None, incidents, False, {}))
+    lines = [text for text, _ in layout(view, 80, 200)]
+    *shown, hint = lines[lines.index("Latest incidents") + 1 :]
+    assert ([text.endswith("…") for text in shown], "coord explain" in hint) == ([False, True] * 2, True)
+    assert sum(text.endswith("end") for text, _ in layout(view, 80)) == 2
+
+
 def test_only_locks_with_waiters_are_shown_and_a_missing_part_says_why() -> None:
     view = busy_view()
     view.incidents = Part(None, "incidents needs the role root")

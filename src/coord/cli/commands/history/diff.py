@@ -6,7 +6,7 @@ from collections import Counter
 from typing import Final
 
 from coord.cli.command import Command
-from coord.cli.commands.history.output import Output, change_line, change_object, counts_text, kind_of
+from coord.cli.commands.history.output import Output, counts_text, kind_of
 from coord.cli.commands.history.revisions import diff_pages, moment_value, prefix_of, revision_of
 from coord.cli.flags import Flag, Parsed
 from coord.cli.global_flags import Settings
@@ -27,7 +27,7 @@ def _diff(line: Parsed, settings: Settings) -> None:
         for page in diff_pages(client, prefix, before, after):
             after = page.to_revision
             counts.update(map(kind_of, page.changes))
-            output.rows(page.changes, change_line, change_object)
+            output.changes(page.changes)
     words = f"From revision {before} to {after}: {counts_text(counts) or 'nothing has changed'}."
     output.end([words], from_revision=before, to_revision=after)
 

@@ -15,7 +15,9 @@ from coord.cli.global_flags import Settings
 from coord.cli.output.jsonl import text_field
 from coord.cli.output.printer import Report, text_lines
 from coord.cli.stdio import report_ignored, show
+from coord.cli.terminal import CHANGE_TONES, toned
 from coord.client.admin.history import KeyChange
+from coord.text.printable import printable
 from coord.text.quoting import quote
 from coord.types import KeyValue
 
@@ -33,6 +35,7 @@ class Output:
         self.is_on_screen = self.is_text and sys.stdout.isatty()
         """True if the rows are printed as text to a terminal, so that the user can be assumed to have seen them."""
         self.has_rows = False
+        self._is_for_person = settings.is_for_person
         self._name = name
         self._objects: list[dict[str, Any]] = []
         if settings.hex:
@@ -54,6 +57,15 @@ class Output:
         else:
             for item in items:
                 self._show(fields_of(item), [])
+
+    def changes(self, changes: Sequence[KeyChange]) -> None:
+        """Add a row for each change of a key. A person sees each row in the colour of its kind."""
+        if not self._is_for_person:
+            self.rows(changes, change_line, change_object)
+            return
+        self.has_rows |= bool(changes)
+        lines = (toned(printable(change_line(one)), CHANGE_TONES[kind_of(one)], sys.stdout) for one in changes)
+        show("".join(f"{line}\n" for line in lines).encode())
 
     def end(self, words: list[str], **summary: Any) -> None:
         """Finish the output with the sentences `words`, or in JSON with `summary` and any buffered rows."""

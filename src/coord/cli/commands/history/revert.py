@@ -7,7 +7,7 @@ from typing import Final
 
 from coord.cli.catalog import HOW_TO_INCLUDE, WITH_QUEUES_AND_JOBS, spared
 from coord.cli.command import Command
-from coord.cli.commands.history.output import Output, change_line, change_object, counts_text, kind_of
+from coord.cli.commands.history.output import Output, change_line, counts_text, kind_of
 from coord.cli.commands.history.revert_plan import Plan, is_of_lock, make_plan
 from coord.cli.commands.history.revert_write import write_plan
 from coord.cli.commands.history.revisions import moment_value, prefix_of, revision_of
@@ -43,7 +43,7 @@ def _revert(line: Parsed, settings: Settings) -> None:
         raise bad_arguments("--one-key needs a key", "for example: coord revert --to 1200 --one-key cfg/port")
     with settings.client() as client:
         plan = _plan(client, line, prefix)
-    output.rows(list(plan.changes.values()), change_line, change_object)
+    output.changes(list(plan.changes.values()))
     for key in plan.leased:
         output.row(f"leased   {quote(key)}  is left alone", {"change": "leased", "key": key})
     for entry in sorted(plan.left_alone):

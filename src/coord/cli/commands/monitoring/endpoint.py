@@ -177,13 +177,15 @@ def _beside(health: Health, clusters: Iterable[int]) -> Health:
 
 
 def _health(line: Parsed, settings: Settings) -> None:
+    # The table replaces sentences on stderr, so a script that collects stderr must go on getting those.
+    settings = evolve(settings, is_for_person=settings.is_for_person and sys.stderr.isatty())
     printer = settings.printer("health")
     endpoints, incomplete = _endpoints(line, settings)
     with settings.client() as client:
         healths = [_health_of(client, settings, endpoint) for endpoint in endpoints]
     clusters = {health.endpoint: health.cluster_id for health in healths}
     healths = [_beside(health, clusters.values()) for health in healths]
-    if settings.format == "simple":
+    if settings.format == "simple" and not settings.is_for_person:
         # Like etcdctl 3.4, print the `simple` format to stderr, and all other formats to stdout.
         sys.stderr.buffer.write(printer.health(healths))
     else:

@@ -22,6 +22,7 @@ from coord.cli.global_flags import Settings, cluster_errors
 from coord.cli.output.json import document
 from coord.cli.output.top import ROWS_MAX, Part, View, as_object, layout
 from coord.cli.stdio import show
+from coord.cli.terminal import can_redraw
 from coord.command_base.errors import CommandError, describe_error
 from coord.errors import ApiError, ClientError, DeadlineExceeded
 
@@ -48,7 +49,7 @@ the interval in seconds."""
 def _top(line: Parsed, settings: Settings) -> None:
     refuse_extra_arguments(line)
     settings.printer("report")
-    is_live = settings.format in ("simple", "table") and sys.stdout.isatty() and os.environ.get("TERM") != "dumb"
+    is_live = settings.format in ("simple", "table") and can_redraw(sys.stdout)
     view = View()
     with cluster_errors():
         try:

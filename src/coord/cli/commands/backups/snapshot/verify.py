@@ -33,7 +33,7 @@ def _status(line: Parsed, settings: Settings) -> None:
         contents = inspect(read, name)
     size = human_bytes(contents.head.size_bytes)
     row = (f"{contents.hash:08x}", str(contents.meta.revision), str(contents.keys), size)
-    if settings.format == "table":
+    if settings.format == "table" or settings.is_for_person:
         report = Report("snapshot", ("hash", "revision", "total keys", "total size"), [row], {}, ())
     else:
         report = Report("snapshot", (), (), summary_of(contents), [", ".join(row)])
