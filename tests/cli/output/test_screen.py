@@ -114,6 +114,20 @@ def test_a_person_is_told_that_there_is_no_such_queue(endpoint):
         assert on_terminal(endpoint, f"queues {name}").splitlines()[1].split()[:2] == [name, waiting]
 
 
+@pytest.mark.slow
+def test_the_items_of_a_queue_have_headings(endpoint):
+    with coord.connect_sync(endpoint) as client:
+        client.queue("mail").put(b"a\n", id="first")
+        with client.session() as session, suppress(KeyError), client.queue("mail").claim(session, attempts=1):
+            raise KeyError
+        client.queue("mail").put(b"b", id="second")
+    tables = [plain(on_terminal(endpoint, f"queue {verb} mail")).splitlines() for verb in ("list", "set-aside")]
+    assert [[re.split("  +", line) for line in table] for table in tables] == [
+        [["ID", "STATE", "ATTEMPTS", "VALUE"], ["second", "waiting", "0", '"b"']],
+        [["ID", "VALUE", "ATTEMPTS", "ERROR"], ["first", '"a\\n"', "1", "KeyError"]],
+    ]
+
+
 def on_screen(monkeypatch, columns, header, rows):
     monkeypatch.setattr(sys.stdout, "isatty", lambda: True)
     for name, value in {"COLUMNS": str(columns), "TERM": "xterm", "NO_COLOR": ""}.items():
@@ -136,5 +150,7 @@ def test_a_short_table_is_split_to_fit_and_loses_no_cell(monkeypatch):
     assert plain(on_screen(monkeypatch, 33, header, [row])).splitlines() == [*whole, "Done."]
     split = ["NAME  ONE     TWO", "n1    aaaaaa    2", "", "NAME  THREE", "n1    bbbbbb"]
     assert plain(on_screen(monkeypatch, 17, header, [row])).splitlines() == [*split, "Done."]
-    assert plain(on_screen(monkeypatch, 17, header, [row] * 10)).splitlines()[:2] == whole
+    assert plain(on_screen(monkeypatch, 17, header, [row] * 2)).splitlines()[:2] == whole
+    rows = [(f"n{number}", *row[1:]) for number in range(1, 11)]
+    assert [plain(on_screen(monkeypatch, 17, header, rows[:count])).count("NAME") for count in (9, 10)] == [2, 1]
     assert on_screen(monkeypatch, 17, header, []) == "Done.\n"

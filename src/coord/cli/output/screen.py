@@ -59,7 +59,8 @@ class ScreenPrinter(SimplePrinter):
 def _table(header: Sequence[str], body: Sequence[rows.Row]) -> bytes:
     if not body:
         return b""
-    parts = _split(header, body) if len(body) <= _SPLIT_ROWS_MAX else [range(len(header))]
+    can_split = len(body) <= _SPLIT_ROWS_MAX and len({row[0] for row in body}) == len(body)
+    parts = _split(header, body) if can_split else [range(len(header))]
     texts = []
     for places in parts:
         titles, *lines = align(*_columns(header, body, places), paint=_painted)

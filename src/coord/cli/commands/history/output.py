@@ -58,6 +58,10 @@ class Output:
             for item in items:
                 self._show(fields_of(item), [])
 
+    def table(self, header: Sequence[str], rows: Sequence[Sequence[str]]) -> None:
+        """Show a person one page of rows, as a table."""
+        show(self._printer.report(Report(self._name, header, rows, {}, ())))
+
     def changes(self, changes: Sequence[KeyChange]) -> None:
         """Add a row for each change of a key. A person sees each row in the colour of its kind."""
         if not self._is_for_person:
