@@ -27,6 +27,7 @@ DEBIAN: Final = {
     "dnsmasq": "dnsmasq-base",
     "etcd": "etcd-server",
     "etcdctl": "etcd-client",
+    "fish": "fish",
     "fsfreeze": "util-linux",
     "git": "git",
     "haproxy": "haproxy",
@@ -53,6 +54,7 @@ DEBIAN: Final = {
     "systemd-analyze": "systemd",
     "unbound": "unbound",
     "unshare": "util-linux",
+    "zsh": "zsh",
     PROTO_FILES: "libprotobuf-dev",
     SYSTEM_PYTHON: "python3",  # the Debian package of 2.0 runs on it
 }

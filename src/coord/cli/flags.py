@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import Any, Final
+from typing import Any, Final, Literal
 
 from attrs import field, frozen
 
@@ -17,6 +17,10 @@ from coord.text.durations import UNITS_NS, duration_ns
 from coord.text.quoting import quote, quote_char
 from coord.text.redaction import HIDDEN, hide_login, refuse_secret
 
+type Listed = Literal["key", "lock", "queue", "job", "service", "member", "user", "role"]
+"""What the cluster can list."""
+type Meaning = Listed | Literal["file", "directory", "topic", "text"] | tuple[str, ...]
+"""What an argument or a flag's value is, for Tab. A tuple has all valid values. Nothing is offered for a text."""
 _INTEGER: Final = re.compile(r"[+-]?(0[xX][0-9a-fA-F]+|0[bB][01]+|0[oO]?[0-7]+|[1-9][0-9]*|0)\Z")
 _TRUE: Final = frozenset({"1", "t", "T", "TRUE", "true", "True"})
 _FALSE: Final = frozenset({"0", "f", "F", "FALSE", "false", "False"})
@@ -137,7 +141,8 @@ class Flag:
     """The definition of one flag: `--name`, and optionally the one-letter form `-short`.
 
     `read` converts the flag's text to its value, and raises `ValueError` if it cannot. `metavar` is the placeholder for
-    the value in the help, and is empty for a flag that takes no value.
+    the value in the help, and is empty for a flag that takes no value. `means` says what the value is, if the
+    metavar does not: see `completion/meanings.py`.
     """
 
     name: str
@@ -146,6 +151,7 @@ class Flag:
     read: Callable[[str], Any] = bool_value
     metavar: str = ""
     short: str = ""
+    means: Meaning | None = None
 
     @property
     def is_bool(self) -> bool:
@@ -156,6 +162,16 @@ class Flag:
     def label(self) -> str:
         """The flag as etcdctl names it in an error."""
         return f"-{self.short}, --{self.name}" if self.short else f"--{self.name}"
+
+    @property
+    def synopsis(self) -> str:
+        """The flag as the help lists it. Without a short form it is indented, so that the long forms line up."""
+        return f"{'' if self.short else '    '}{self.label} {self.metavar}".rstrip()
+
+    @property
+    def full_help(self) -> str:
+        """The flag's help, with its default."""
+        return self.help if self.is_bool or not self.default else f"{self.help} [default: {self.shown(self.default)}]"
 
     def check(self, place: str, text: str) -> None:
         """Raise `CommandError` if `text` looks like a secret, and this flag is not meant to take one.
@@ -184,6 +200,14 @@ class Flag:
 
 
 HELP: Final = Flag("help", "Show this help and exit.", short="h")
+
+
+class UnknownFlag(CommandError):
+    """A flag that the command does not have. `name` is as it was typed, so it may hold a secret."""
+
+    def __init__(self, text: str, name: str, hint: str) -> None:
+        super().__init__(text, hint=hint)
+        self.name = name
 
 
 @frozen
@@ -324,7 +348,7 @@ class _Parser:
             raise CommandError(f"bad flag syntax: {word}")
         flag = self._long.get(name)
         if flag is None:
-            raise CommandError(f"unknown flag: {_without_value(f'--{name}')}", hint=_ABSENT.get(name, ""))
+            raise UnknownFlag(f"unknown flag: {_without_value(f'--{name}')}", name, _ABSENT.get(name, ""))
         if equals:
             self._set(flag, value)
         elif flag.is_bool:
@@ -345,7 +369,8 @@ class _Parser:
                     _ABSENT.get(letter, "")
                     or "if this is a key, a value or a command's argument that begins with '-', put '--' before it"
                 )
-                raise CommandError(f"unknown shorthand flag: {quote_char(letter)} in {_without_value(word)}", hint=hint)
+                text = f"unknown shorthand flag: {quote_char(letter)} in {_without_value(word)}"
+                raise UnknownFlag(text, word[1:].partition("=")[0], hint)
             if letters.startswith("=") and len(letters) > 1:
                 self._set(flag, letters[1:])
                 return

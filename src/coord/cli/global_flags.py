@@ -88,6 +88,7 @@ GLOBAL_FLAGS: Final = (
         text_value,
         "FORMAT",
         "w",
+        means=("simple", "table", "fields", "json", "jsonl"),
     ),
     Flag(
         "cacert",

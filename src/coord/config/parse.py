@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
+from attrs import frozen
+
 from coord.config.quantities import duration_ms
 from coord.limits import QUOTA_BACKEND_BYTES_DEFAULT
 from coord.text.durations import duration_text
@@ -65,15 +67,22 @@ def names(text: str) -> tuple[str, ...]:
     return tuple(item.strip() for item in text.split(",") if item.strip())
 
 
-def choice(*choices: str) -> Callable[[str], str]:
-    """Return a parser that accepts one of these words, ignoring case."""
+@frozen
+class Choice:
+    """A parser that accepts one of `words`, ignoring case."""
 
-    def parse(text: str) -> str:
-        if text.lower() not in choices:
-            raise ValueError(f"one of {', '.join(choices)}")
+    words: tuple[str, ...]
+
+    def __call__(self, text: str) -> str:
+        """Return the word in lower case."""
+        if text.lower() not in self.words:
+            raise ValueError(f"one of {', '.join(self.words)}")
         return text.lower()
 
-    return parse
+
+def choice(*words: str) -> Choice:
+    """Return a parser that accepts one of these words, ignoring case."""
+    return Choice(words)
 
 
 def integer(low: int, high: int) -> Callable[[str], int]:

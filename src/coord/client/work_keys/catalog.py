@@ -216,12 +216,13 @@ def _markers() -> Steps[list[tuple[bytes, Entry, int]]]:
     start = b""
     while True:
         page = (yield from call(listings.key_list(b"", start, _PAGE, MARKER, False))).answer
-        found += [(one.name, entry, one.mod_revision) for one in page.items for entry in _declared_by(one.name)]
+        found += [(one.name, entry, one.mod_revision) for one in page.items for entry in declared_by(one.name)]
         if not (start := page.next):
             return found + (yield from _indexed_jobs({entry.name for _, entry, _ in found if entry.kind == JOB}))
 
 
-def _declared_by(key: bytes) -> Iterator[Entry]:
+def declared_by(key: bytes) -> Iterator[Entry]:
+    """Yield the queue or job that `key` is the marker of, if there is one."""
     if key.endswith(_JOB_FOLDER + _JOB_MARKER):
         yield Entry(key.removesuffix(_JOB_FOLDER + _JOB_MARKER), JOB)
     elif key.endswith(QUEUE_MARKER):

@@ -29,6 +29,7 @@ help_ = Command(
     "help",
     _help,
     usage="[command]",
+    means={"command": "topic"},
     text="Show the help of a command.",
     examples="""
     coord help get

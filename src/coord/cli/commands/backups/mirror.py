@@ -233,13 +233,14 @@ mirror = Command(
     """,
     examples="coord mirror https://etcd1:2379,https://etcd2:2379 127.0.0.1:7379 --prefix=cfg/ --cacert=etcd-ca.crt",
     flags=(
-        Flag("prefix", "Copy only the keys that begin with this prefix.", "", text_value, "PREFIX"),
+        Flag("prefix", "Copy only the keys that begin with this prefix.", "", text_value, "PREFIX", means="text"),
         Flag(
             "dest-prefix",
             "Prefix that replaces --prefix in the copied keys. By default, keys keep their names.",
             "",
             text_value,
             "PREFIX",
+            means="text",
         ),
         Flag(
             "replace",

@@ -159,6 +159,7 @@ member = Group(
             "add",
             _add,
             usage="<name> --peer-urls=<url>[,…] [flags]",
+            means={"name": "text"},
             text="""
             Add a member to the cluster, and print the settings to start it with.
 

@@ -384,7 +384,14 @@ invite = Command(
     coord invite --replace n2      # n2 is removed when the new host joins
     """,
     flags=(
-        Flag("replace", "The dead member to replace. The new host takes over its name.", "", text_value, "NAME"),
+        Flag(
+            "replace",
+            "The dead member to replace. The new host takes over its name.",
+            "",
+            text_value,
+            "NAME",
+            means="member",
+        ),
         Flag("ttl", "How long the token is valid.", membership.TOKEN_TTL_S, duration_value, "DURATION"),
     ),
 )

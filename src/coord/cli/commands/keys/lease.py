@@ -204,6 +204,7 @@ lease = Group(
                     "",
                     text_value,
                     "NAME",
+                    means="user",
                 ),
             ),
         ),

@@ -160,6 +160,7 @@ locks = Command(
     "locks",
     _locks,
     usage="[prefix] [flags] | break <name> [flags]",
+    means={"prefix": "lock", "name": "lock"},
     text="""
     List locks, semaphores and elections: who holds each, since when, and who waits, in order.
 

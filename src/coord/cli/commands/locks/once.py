@@ -128,6 +128,7 @@ once = Command(
     "once",
     _once,
     usage=_USAGE,
+    means={"name": "job"},
     has_command=True,
     text="""
     Run a command on only one of several hosts, once per period or id.

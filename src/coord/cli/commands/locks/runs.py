@@ -66,6 +66,7 @@ runs = Command(
     "runs",
     _runs,
     usage="[name]",
+    means={"name": "job"},
     text="""
     Show the last runs of a job of 'coord once', or the newest run of each job that you may read.
 

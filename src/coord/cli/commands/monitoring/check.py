@@ -136,7 +136,7 @@ check = Group(
             coord check perf --load=l --duration=10s
             """,
             flags=(
-                Flag("load", "The load: s, m, l or xl.", "s", text_value, "LOAD"),
+                Flag("load", "The load: s, m, l or xl.", "s", text_value, "LOAD", means=tuple(_LOADS)),
                 Flag(
                     "prefix",
                     "Prefix of the test's keys. No existing key may begin with it.",

@@ -98,9 +98,11 @@ clients = Command(
     coord clients close --of-user shop
     """,
     flags=(
-        Flag("sort", f"Sort by this column: {', '.join(ORDERS)}.", "requests", text_value, "COLUMN"),
+        Flag(
+            "sort", f"Sort by this column: {', '.join(ORDERS)}.", "requests", text_value, "COLUMN", means=tuple(ORDERS)
+        ),
         Flag("reverse", "Reverse the sort order."),
         Flag("limit", "Show at most this many connections.", LISTED_MAX, int_value, "N"),
-        Flag("of-user", "With close: close the connections of this user.", "", text_value, "NAME"),
+        Flag("of-user", "With close: close the connections of this user.", "", text_value, "NAME", means="user"),
     ),
 )

@@ -49,6 +49,7 @@ services = Command(
     "services",
     _services,
     usage="[PREFIX]",
+    means={"PREFIX": "service"},
     text="""
     List the services that have instances.
 

@@ -182,6 +182,7 @@ cert = Group(
             "node",
             _node,
             usage="NAME [HOST…] [flags]",
+            means={"NAME": "text"},
             text="""
             Make the certificate of a node.
 
@@ -218,6 +219,7 @@ cert = Group(
             "client",
             _client,
             usage="NAME [flags]",
+            means={"NAME": "text"},
             text="""
             Make the certificate of a client.
 

@@ -332,13 +332,21 @@ explain = Command(
         ),
         Flag("since", f"Leave out incidents that ended before this time: {TIME_EXAMPLES}.", "", _time_value, "TIME"),
         Flag("until", "Leave out incidents that began after this time.", "", _time_value, "TIME"),
-        Flag("lock", "Show who holds or has lost this lock, election, job, group or queue.", "", text_value, "NAME"),
+        Flag(
+            "lock",
+            "Show who holds or has lost this lock, election, job, group or queue.",
+            "",
+            text_value,
+            "NAME",
+            means="lock",
+        ),
         Flag(
             "service",
             "Show the instances of this service, and how earlier instances were lost.",
             "",
             text_value,
             "NAME",
+            means="service",
         ),
         Flag(
             "prefix", "Show who last changed or deleted this key, or the keys with this prefix.", "", text_value, "KEY"

@@ -68,6 +68,7 @@ dns = Command(
             "",
             text_value,
             "PREFIX",
+            means="service",
         ),
         Flag("ttl", "How long resolvers may cache an answer: 0, 5s or 1m.", 0, seconds_value, "SECONDS"),
         Flag(
