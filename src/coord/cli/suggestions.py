@@ -1,4 +1,4 @@
-"""Suggests what the user may have meant by an unknown command. A suggestion is only shown, and never run."""
+"""Suggests what the user may have meant by an unknown command or flag. A suggestion is only shown, and never run."""
 
 from __future__ import annotations
 
@@ -58,6 +58,8 @@ _ALIKE: Final = (
 )
 """Rows of verbs that people confuse with each other. If the user types any verb of a row, the suggestion is the first
 verb of that row that exists in the command group."""
+_FLAGS_ELSEWHERE: Final = {"output": "write-out", "format": "write-out", "force": "yes", "recursive": "prefix"}
+"""Maps flags of other tools to coord's flags for the same purpose."""
 _BEGINNING_LETTERS_MIN: Final = 3
 _LETTERS_PER_TYPO: Final = 6
 _TYPOS_MAX: Final = 2
@@ -73,6 +75,23 @@ def suggest(word: str, group: str, names: Sequence[str]) -> list[str]:
     begun = [name for name in names if word and name.startswith(word)]
     found = [word] if word in meanings else begun or _closest(word, list(meanings))
     return list(dict.fromkeys(line for known in found for line in meanings[known]))
+
+
+def suggest_flags(word: str, names: Sequence[str]) -> list[str]:
+    """Return the flags, with their dashes, that `word` may mean for a command that has the flags `names`."""
+    word = word.lower()
+    if len(word) < _BEGINNING_LETTERS_MIN:
+        return []
+    found = _closest(word, names) or [
+        name for name in names if name.endswith(f"-{word}") or name == _FLAGS_ELSEWHERE.get(word)
+    ]
+    return [f"--{name}" for name in found]
+
+
+def did_you_mean(choices: Sequence[str]) -> str:
+    """Return the question that offers one or more `choices`."""
+    *others, last = choices
+    return f"Did you mean {', '.join(others)}{' or ' if others else ''}{last}?"
 
 
 def _meanings(group: str, names: Sequence[str]) -> dict[str, Sequence[str]]:
