@@ -90,7 +90,7 @@ def test_each_flag_of_each_command_refuses_a_secret_unless_it_takes_any_text(run
             # The unknown flag ends each command that has taken the secret.
             if path != "etcd" and "unknown flag" in run(*path.split(), f"--{flag.name}={secret}", "--end"):
                 taken.add(flag.name.rpartition("-")[2])
-    assert taken - {"cacert", "cert", "key", "user"} == {"password", "check", "set", "metadata", "prefix"}
+    assert taken - {"cacert", "cert", "key", "user"} == {"password", "check", "set", "metadata", "prefix", "prefixes"}
     assert ("key" in taken) == (secret == PEM)
 
 
