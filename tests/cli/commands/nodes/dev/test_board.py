@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from pathlib import Path
 from string import Formatter
 from typing import Any
 
@@ -108,6 +109,22 @@ def test_unbound_keys_do_nothing_and_the_help_key_shows_help(board: Board) -> No
     assert board.notice == HELP
     board.press("v")
     assert (board.shows_all, board.notice) == (True, "all log events")
+
+
+def test_the_status_line_says_what_the_start_waits_for(tmp_path: Path) -> None:
+    board = board_of(nodes_of(3, 7379, tmp_path))
+    assert board.status_line(80, False).startswith(" waiting for n1, n2, n3 to answer │ ▸n1 starting │ n2 starting")
+    board.update("n2", term=0)
+    assert board.status_line(80, False).startswith(" waiting for n1, n3 to answer │")
+    for node in board.nodes:
+        board.update(node.name, term=1)
+    assert board.status_line(80, False).startswith(" waiting for an election │")
+    for node in board.nodes:
+        board.update(node.name, leader_id=board.nodes[0].member_id, revision=1, errors=["late"] * (node.name == "n3"))
+    assert board.status_line(80, False).startswith(" waiting for n3 to catch up │")
+    board.update("n3", errors=[])
+    board.update("n2")
+    assert board.status_line(80, False).startswith(" leader n1 term 1 │ ▸n1 leader rev 1 │ n2 silent │")
 
 
 def test_the_status_line_shows_the_leader_and_the_nodes_that_are_down(board: Board) -> None:

@@ -49,6 +49,8 @@ class NodeState:
     is_cut: bool = False
     is_reachable: bool = False
     """True if the node answered the last status poll."""
+    is_starting: bool = False
+    """True from the start of its process until its first answer."""
     errors: Sequence[str] = ()
     """The errors in the node's last status response. Just after startup, one says that its vote does not count yet
     (S1)."""
@@ -68,7 +70,7 @@ class NodeState:
         if self.condition is not Condition.RUNNING:
             words.append(self.condition.value)
         elif not self.is_reachable:
-            words.append("silent")
+            words.append("starting" if self.is_starting else "silent")
         elif self.is_leader:
             words.append("leader")
         else:
@@ -98,6 +100,8 @@ class Board:
     nodes: Sequence[NodeState]
     selected: int = 0
     shows_all: bool = False
+    is_starting: bool = False
+    """True until the cluster is stable for the first time."""
     notice: str = ""
     """The message to show in response to the last key press, or empty."""
     _by_id: dict[int, NodeState] = field(init=False)
@@ -123,15 +127,19 @@ class Board:
 
     @property
     def is_stable(self) -> bool:
-        """True if every node answers, follows the same leader, has a revision and reports no errors.
+        """True if every node answers, follows the same leader, has a revision and reports no errors."""
+        return not self.awaited
 
-        A node that has just started reports an error until its vote counts.
-        """
-        leader = self.leader
-        return leader is not None and all(
-            node.is_reachable and node.leader_id == leader.member_id and node.revision and not node.errors
-            for node in self.nodes
-        )
+    @property
+    def awaited(self) -> str:
+        """What has to happen next for the cluster to be stable, or "" if it is."""
+        if silent := [node.name for node in self.nodes if not node.is_reachable]:
+            return f"{', '.join(silent)} to answer"
+        if (leader := self.leader) is None:
+            return "an election"
+        # A node that has just started reports an error until its vote counts.
+        late = [one.name for one in self.nodes if one.leader_id != leader.member_id or not one.revision or one.errors]
+        return f"{', '.join(late)} to catch up" if late else ""
 
     def press(self, key: str) -> list[KeyCommand]:
         """Handle a key press, and return the commands to run. Any message for the user is left in `notice`."""
@@ -176,7 +184,8 @@ class Board:
         """Return the line at the bottom of the screen, no wider than `width`."""
         leader = self.leader
         term = max((node.term for node in self.nodes), default=0)
-        parts = [(f"leader {leader.name} term {term}" if leader else f"no leader term {term}", "")]
+        state = f"leader {leader.name} term {term}" if leader else f"no leader term {term}"
+        parts = [(f"waiting for {self.awaited}" if self.is_starting else state, "")]
         for number, node in enumerate(self.nodes):
             mark = "▸" if number == self.selected else ""
             parts.append((f"{mark}{node.name} {node.summary}", COLORS[number % len(COLORS)]))
@@ -195,3 +204,5 @@ class Board:
         node.is_reachable = bool(found)
         for attribute, value in found.items():
             setattr(node, attribute, value)
+        node.is_starting &= not found
+        self.is_starting &= not self.is_stable

@@ -115,8 +115,10 @@ def nodes_of(count: int, port: int, directory: Path, files: LocalFiles | None = 
 
 def board_of(nodes: Sequence[DevNode]) -> Board:
     """Return the screen state for these nodes, with member ids derived from their flags just as the nodes do it."""
-    states = [NodeState(node.name, initial_member_id(TOKEN, node.name, [node.peer_url])) for node in nodes]
-    return Board(states)
+    states = [
+        NodeState(node.name, initial_member_id(TOKEN, node.name, [node.peer_url]), is_starting=True) for node in nodes
+    ]
+    return Board(states, is_starting=True)
 
 
 @define(eq=False)
@@ -238,6 +240,8 @@ class DevCluster:
         node.is_end_expected = False
         state = self._state(node)
         state.condition = Condition.RUNNING
+        state.is_starting = True
+        self.on_change()
         task_status.started()
         assert node.process.stderr is not None
         await self._read_log(node, node.process.stderr)
