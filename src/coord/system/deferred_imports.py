@@ -11,7 +11,8 @@ from __future__ import annotations
 import _thread
 import sys
 import time
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from importlib import import_module
 from types import LazyImportType
 from typing import Final
@@ -76,7 +77,21 @@ def catch_up() -> None:
             for name in _HIDDEN_IMPORTS:
                 with suppress(Exception):  # its first use reports the failure
                     import_module(name)
-            _import_lazy_names()
+            with without_extras():
+                _import_lazy_names()
+
+
+@contextmanager
+def without_extras() -> Iterator[None]:
+    """Keep structlog, if the block imports it, from loading the libraries of features that coord never uses."""
+    # A None entry in `sys.modules` makes an import fail.
+    unused = {"rich", "greenlet"} - sys.modules.keys()
+    sys.modules.update(dict.fromkeys(unused))  # type: ignore[arg-type]
+    try:
+        yield
+    finally:
+        for name in unused:
+            sys.modules.pop(name, None)
 
 
 def _may_stay_lazy(importer: str | None, *_: object) -> bool:

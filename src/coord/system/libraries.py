@@ -25,6 +25,7 @@ REQUIREMENTS: Final = {
     "h2": "h2>=4.4.1",
     "lmdb": "lmdb>=3.1,<4",
     "orjson": "orjson>=3.13",
+    "rich": "rich>=15",
     "structlog": "structlog>=26.1",
     "tomlkit": "tomlkit>=0.15.3",
     "trio": "trio>=0.35,<1",
