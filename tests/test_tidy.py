@@ -189,6 +189,7 @@ HOMES = {
     "lmdb": {"store"},
     "orjson": {"observe", "explain", "etcd", "node", "copying", "cli.commands.monitoring.explain"},
     "pytest": {"testing"},
+    "rich": {"cli.progress"},
     "structlog": {"observe"},
     "tomlkit": {"hosts.profile_edits"},
     "trio": {"transport", "loops", "etcd", "node", "server", "client", "cli", "hosts", "testing"},

@@ -8,6 +8,7 @@ from collections.abc import Mapping, Sequence
 from getpass import getpass
 
 from coord.cli.stdin import read_line
+from coord.cli.stdio import asking
 from coord.command_base.errors import bad_arguments
 from coord.text.printable import printable
 from coord.text.quoting import quote
@@ -40,7 +41,8 @@ def ask_password(prompt: str, hint: str) -> str:
             )
         return password
     try:
-        return clean_password(getpass(printable(prompt)))
+        with asking():
+            return clean_password(getpass(printable(prompt)))
     except EOFError:
         raise bad_arguments("no password was typed", hint) from None
     except UnicodeDecodeError:

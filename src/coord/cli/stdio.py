@@ -14,7 +14,8 @@ import stat
 import sys
 import threading
 from collections.abc import Callable, Iterable
-from typing import TYPE_CHECKING, Final
+from contextlib import AbstractContextManager, nullcontext
+from typing import TYPE_CHECKING, Final, Protocol
 lazy from traceback import format_exception
 
 from coord.command_base.errors import EXIT_INPUT, CommandError
@@ -28,6 +29,20 @@ MESSAGE_WAIT_S: Final = 2.0
 """How long a write to stderr may block when nobody is reading it. After that, the message is dropped."""
 _CHUNK_BYTES: Final = 4096
 """A pipe that polls as writable takes this much at once (PIPE_BUF)."""
+
+
+class StatusLine(Protocol):
+    """A line at the bottom of the terminal, which has to give way to what a command writes or reads there."""
+
+    def write(self, number: int, data: memoryview) -> int:
+        """Do `os.write`, after making room for the data."""
+
+    def asking(self) -> AbstractContextManager[None]:
+        """Stay away during the block."""
+
+
+status_line: StatusLine | None = None
+"""The line of progress, while a command shows one."""
 
 
 def prepare_stdio() -> None:
@@ -65,10 +80,9 @@ def show_message(text: str) -> None:
     print(printable(redact(text)), file=sys.stderr, flush=True)
 
 
-def show_progress(text: str) -> None:
-    """Replace the line of progress, if stderr is a terminal. An empty text removes it."""
-    if sys.stderr.isatty():
-        print(f"\r\033[K{redact(text)}", end="", file=sys.stderr, flush=True)
+def asking() -> AbstractContextManager[None]:
+    """Keep the line of progress away while the block reads a line from the terminal."""
+    return status_line.asking() if status_line else nullcontext()
 
 
 def report_ignored(texts: Iterable[str]) -> None:
@@ -124,6 +138,9 @@ class _StandardFile(io.RawIOBase):
         poll.register(self._number, event)
         return bool(poll.poll(None if timeout_s is None else timeout_s * 1000))
 
+    def _write(self, data: memoryview) -> int:
+        return status_line.write(self._number, data) if status_line else os.write(self._number, data)
+
     def _when_ready(self, event: int, transfer: Callable[[], int]) -> int:
         while True:
             try:
@@ -138,7 +155,8 @@ class _Input(_StandardFile):
 
     def readinto(self, buffer: WriteableBuffer, /) -> int:
         try:
-            return self._when_ready(select.POLLIN, lambda: os.readv(self._number, [buffer]))
+            with asking() if self.isatty() else nullcontext():
+                return self._when_ready(select.POLLIN, lambda: os.readv(self._number, [buffer]))
         except OSError as error:
             text = f"cannot read standard input: {(error.strerror or str(error)).lower()}"
             raise CommandError(text, status=EXIT_INPUT) from error
@@ -150,7 +168,7 @@ class _Output(_StandardFile):
 
     def write(self, data: ReadableBuffer, /) -> int:
         try:
-            return self._when_ready(select.POLLOUT, lambda: os.write(self._number, data))
+            return self._when_ready(select.POLLOUT, lambda: self._write(memoryview(data)))
         except BrokenPipeError:
             raise
         except OSError as error:
@@ -170,7 +188,7 @@ class _Messages(_StandardFile):
         size = len(left)
         try:
             while left and self._wait(select.POLLOUT, MESSAGE_WAIT_S):
-                left = left[os.write(self._number, left[:_CHUNK_BYTES]) :]
+                left = left[self._write(left[:_CHUNK_BYTES]) :]
         except OSError:
             return size
         return size

@@ -1,5 +1,6 @@
-"""How a command fails, and how it waits for a cluster.
+"""How a command fails, how it waits for a cluster, and how it counts its work.
 
 Read `errors.py` first, which has `CommandError` and the exit statuses. `wait.py` decides which errors a command
-retries. They stand below `cli/` because `hosts/` and `copying/` use them too.
+retries, and `progress.py` has the phase of its work. They stand below `cli/` because `hosts/` and `copying/` use them
+too.
 """

@@ -41,10 +41,12 @@ def plan(
     caller: str,
     insecure: bool = False,
     spared: Collection[str] = (),
+    on_checked: Callable[[int], None] = lambda _: None,
 ) -> list[Change]:
     """Return the changes to make, in order. Raises `ValueError` if the declaration does not fit this cluster.
 
     `caller` is the user who makes the changes, if known. `prune` deletes undeclared users, except those in `spared`.
+    `on_checked` counts the users whose password has been compared, which takes nearly all of the time.
     """
     users = declared.users.values()
     pruned = sorted(state.users.keys() - {ROOT, *declared.users, *spared}) if prune else []
@@ -73,6 +75,7 @@ def plan(
     # Change the caller's own password last, because that invalidates its login for any further request.
     for user in sorted(users, key=lambda one: one.name == caller):
         changes += _password_changes(user, state)
+        on_checked(1)
     if declared.authentication and not state.authentication:
         changes.append(Change("authentication", "enable", partial(BlockingClient.auth_enable, insecure=insecure)))
     return changes

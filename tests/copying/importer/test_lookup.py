@@ -6,6 +6,7 @@ from types import SimpleNamespace
 import pytest
 
 from coord.client.work_keys.catalog import Catalog
+from coord.command_base.progress import Phase
 from coord.copying.importer import keys as importer
 from coord.copying.importer.lookup import read_keys
 from coord.errors import DeadlineExceeded, PermissionDenied, ResourceExhausted
@@ -44,7 +45,9 @@ class Store:
 
 
 def read(store, keys):
-    assert sorted(one.key for one in read_keys(store, keys)) == sorted(store.stored.intersection(keys))
+    phase = Phase("Comparing keys")
+    assert sorted(one.key for one in read_keys(store, keys, phase)) == sorted(store.stored.intersection(keys))
+    assert phase.done == len(set(keys))
     return store
 
 

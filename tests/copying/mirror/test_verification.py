@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from contextlib import nullcontext, suppress
 from types import SimpleNamespace
+from typing import Any
 
 import pytest
 from attrs import define, field
@@ -232,7 +233,7 @@ def test_a_missing_key_was_deleted_by_others_only_if_it_had_been_copied(
 
 
 def test_a_difference_that_was_found_before_a_compaction_stops() -> None:
-    def records(*_: object) -> Iterator[Record]:
+    def records(*_: object, **__: object) -> Iterator[Record]:
         yield from (Record(key, b"", 0, 2, 2) for key in (b"a", b"b"))
         raise Compacted("compacted")
 
@@ -300,9 +301,9 @@ def finished(two: Two, after_start: Callable[[], object] = lambda: None) -> list
     """Run `--finish`, and return the cluster and the prefix of each pass over the keys."""
     passes = []
 
-    def records(self: Cluster, prefix: bytes, *more: int, keys_only: bool = False) -> Iterator[Record]:
+    def records(self: Cluster, prefix: bytes, *more: int, **options: Any) -> Iterator[Record]:
         passes.append((self.role, prefix))
-        return Cluster.records(self, prefix, *more, keys_only=keys_only)
+        return Cluster.records(self, prefix, *more, **options)
 
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(InMemory, "records", records)
@@ -349,7 +350,7 @@ def with_leases(patch: pytest.MonkeyPatch, role: str, leases: dict[bytes, int]) 
     """Give keys of one cluster leases. Return a list that gets the prefix of each pass over that cluster."""
     prefixes = []
 
-    def records(self: Cluster, prefix: bytes, *more: int, keys_only: bool = False) -> Iterator[Record]:
+    def records(self: Cluster, prefix: bytes, *more: int, **_: object) -> Iterator[Record]:
         found = (one for one in Cluster.records(self, prefix, *more) if one.key.startswith(prefix))
         if self.role != role:
             return found

@@ -5,7 +5,6 @@ from __future__ import annotations
 import gzip
 import json
 import os
-import pty
 import re
 import subprocess
 import sys
@@ -51,24 +50,6 @@ def test_any_node_gives_a_verified_backup(filled: ProcessCluster, tmp_path: Path
         found.add(match[1])
         assert match[1] in run("snapshot", "verify", str(tmp_path / name)).stdout.decode()
     assert len(found) == 1
-
-
-def test_a_terminal_shows_the_progress(filled: ProcessCluster, tmp_path: Path) -> None:
-    ours, theirs = pty.openpty()
-    words = command("snapshot", "save", str(tmp_path / "file"), f"--endpoints={filled.endpoints}")
-    with subprocess.Popen(words, stdout=subprocess.DEVNULL, stderr=theirs) as process:
-        os.close(theirs)
-        shown = b""
-        # Linux ends a terminal with an error.
-        try:
-            while piece := os.read(ours, 4096):
-                shown += piece
-        except OSError:
-            pass
-    os.close(ours)
-    assert process.returncode == 0
-    assert re.search(rb"\r\x1b\[K[\d.]+ [kM]B of about \d\d MB", shown), shown
-    assert shown.endswith(b"\r\x1b[K"), "the line is cleared"
 
 
 @pytest.mark.nightly

@@ -32,6 +32,7 @@ from coord.errors import Compacted, LockLost
 from coord.limits import MIB
 from coord.protocol.cluster_ids import restored_id
 from tests.backup_unit import command_of_unit
+from tests.cli.commands.backups.test_progress import completed_phases
 from tests.cli.runners import run_here
 from tests.docs.test_examples import examples
 from tests.etcd.files.files import real
@@ -186,18 +187,11 @@ def test_a_backup_that_is_replaced_is_not_read_on(store: S3Store) -> None:
         pipe.read()
 
 
-def test_a_download_shows_its_progress(filled: Server, monkeypatch: pytest.MonkeyPatch) -> None:
-    shown: list[str] = []
-    monkeypatch.setattr("coord.cli.commands.backups.snapshot.bucket.show_progress", shown.append)
-    assert run("snapshot", "verify", save(filled, f"{ROOT}/progress"))[0] == 0
-    assert (shown[0], shown[-1]) == ("5.2 MB of 13 MB", "")
-
-
-def test_an_error_does_not_follow_the_progress_on_its_line(monkeypatch: pytest.MonkeyPatch) -> None:
-    shown: list[str] = []
-    monkeypatch.setattr("coord.cli.commands.backups.snapshot.save.show_progress", shown.append)
-    assert run("snapshot", "save", f"{ROOT}/cleared", f"--endpoints=127.0.0.1:{free_port()}")[0] == 1
-    assert shown == [""]
+def test_transfers_count_their_progress(filled: Server, tmp_path: Path) -> None:
+    url = save(filled, f"{ROOT}/progress")
+    assert "Downloading" in completed_phases("snapshot", "verify", url)
+    assert completed_phases("snapshot", "fetch", url, str(tmp_path / "file")) == ["Downloading", "Verifying"]
+    assert "Uploading" in completed_phases("export", f"--etcd={url}.etcd", f"--endpoints={filled.endpoint}")
 
 
 def test_files_of_etcd_go_through_a_bucket(store: S3Store, tmp_path: Path) -> None:

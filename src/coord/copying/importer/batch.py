@@ -21,6 +21,7 @@ from coord.client.sync import for_commands
 from coord.client.sync.client import BlockingClient
 from coord.client.txn import Operation, lease_of
 from coord.command_base.errors import CommandError
+from coord.command_base.progress import Phase
 from coord.command_base.wait import Wait
 from coord.errors import AnswerGone, CoordError, FailedPrecondition, NotFound, Unimplemented
 from coord.limits import KIB, MIB
@@ -164,6 +165,7 @@ class Batch:
                 self._refusal = error
 
     def _commit_whole(self) -> None:
+        Phase("Writing keys").begin()
         nested = sparing_puts((key, value) for key, value, _ in self._puts)
         try:
             self.spared = _failed_compares(self._through_limit(lambda: self._client.txn(then=nested)).responses)
@@ -185,7 +187,7 @@ class Batch:
             self.is_unguarded = True
         self._through_limit(_call, self._client, Op.IMPORT_COMMIT, [self._lease, self._parts])
         try:
-            _wait(self._client, self._lease)
+            _wait(self._client, self._lease, self._parts)
         except CoordError as error:
             hint = "the cluster has received the whole import, and will write the remaining keys as soon as it can"
             raise ImportUnfinished(f"the import is not finished: {error}", hint=hint) from error
@@ -222,8 +224,17 @@ def resolve_batch(client: BlockingClient, lease: int) -> None:
     _wait(client, lease)
 
 
-def _wait(client: BlockingClient, lease: int) -> None:
-    Wait().until(lambda: not _call(client, Op.IMPORT_COMMIT, [lease, 0]))
+def _wait(client: BlockingClient, lease: int, parts: int = 0) -> None:
+    """Wait until the cluster has applied a committed import. `parts` is their number, if known."""
+    phase = Phase("Writing keys", parts).begin()
+
+    def is_applied() -> bool:
+        left: int = _call(client, Op.IMPORT_COMMIT, [lease, 0])
+        phase.total = max(phase.total, left)
+        phase.done = phase.total - left
+        return not left
+
+    Wait().until(is_applied)
 
 
 def _call(client: BlockingClient, op: Op, arguments: list[Any]) -> Any:

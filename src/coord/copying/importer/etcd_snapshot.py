@@ -9,6 +9,7 @@ from typing import BinaryIO
 from coord.client.sync.client import BlockingClient
 from coord.client.work_keys.catalog import Catalog
 from coord.command_base.errors import EXIT_INPUT, CommandError, unprotected_copy
+from coord.command_base.progress import Phase
 from coord.copying.importer.batch import batch
 from coord.copying.importer.keys import ImportResult, LeaseGranter, count, existing_keys, import_keys
 from coord.copying.importer.users import import_users
@@ -27,6 +28,7 @@ def import_etcd(
     is_insecure: bool,
 ) -> ImportResult:
     """Import the keys, leases, users and roles of an etcd snapshot. The file is checked before anything is written."""
+    Phase("Verifying").begin()
     bolt = open_bolt(file, name)
     if bolt is None:
         raise CommandError(
@@ -38,6 +40,7 @@ def import_etcd(
     view = EtcdView(bolt, 1)
     auth = view.auth()
     leases = dict(view.leases())
+    Phase("Connecting").begin()
     with connect() as client:
         check_protected(client, auth, is_insecure=is_insecure)
         with batch(client) as changes:

@@ -11,6 +11,7 @@ from typing import Any, BinaryIO, Final
 from attrs import Factory, define, field
 
 from coord.command_base.errors import EXIT_INPUT, CommandError
+from coord.command_base.progress import counted_read
 from coord.files.text_file import UTF_16, encoding_of
 from coord.limits import IMPORT_BYTES_MAX, MAX_REQUEST_BYTES_MAX, MIB
 
@@ -134,7 +135,8 @@ class JsonText:
 
         At the end of the file, the generator stops and leaves the buffer unchanged.
         """
-        data = self._file.read(_CHUNK_BYTES)
+        read = counted_read("Reading the input", self._file)
+        data = read(_CHUNK_BYTES)
         if is_binary(data):
             hint = "if the file is compressed, unpack it first. An etcd snapshot cannot be imported from a pipe"
             raise CommandError(f"{self.name} is not a text file: nothing was written", status=EXIT_INPUT, hint=hint)
@@ -164,4 +166,4 @@ class JsonText:
                 raise self.wrong(f"has a record that is larger than any node accepts in one request ({most})")
             # An incomplete value is parsed from its start again after each chunk. Grow the chunks with the value, to
             # avoid quadratic time.
-            data = self._file.read(max(_CHUNK_BYTES, unused // 8))
+            data = read(max(_CHUNK_BYTES, unused // 8))

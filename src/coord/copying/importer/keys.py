@@ -10,6 +10,7 @@ from attrs import define, field
 from coord.client.sync.client import BlockingClient
 from coord.client.work_keys.catalog import Catalog, Entry
 from coord.command_base.errors import CommandError
+from coord.command_base.progress import KEYS, Phase
 from coord.copying.importer.batch import Batch, Item
 from coord.copying.importer.lookup import read_keys
 from coord.limits import MIB
@@ -89,6 +90,8 @@ def import_keys(
     spared: Catalog,
     leases: LeaseGranter | None = None,
     existing: Container[bytes] | None = None,
+    *,
+    total: int = 0,
 ) -> ImportResult:
     """Add a put to `changes` for each item that differs from what the cluster has.
 
@@ -96,10 +99,11 @@ def import_keys(
 
     Keys that are attached to another lease in the cluster are skipped. So are the keys of the cluster's work queues and
     scheduled jobs, which `spared` lists. `existing` is the set of all keys in the cluster, if known, and saves reading
-    keys that do not exist.
+    keys that do not exist. `total` is the number of items, if known.
     """
     result = ImportResult(is_dry_run)
-    for item, found in _compared(client, items, existing):
+    phase = Phase("Counting changes" if is_dry_run else "Sending keys", total, KEYS)
+    for item, found in _compared(client, items, existing, phase):
         key, _, lease = item
         result.keys += 1
         has_same_value, lease_here = found or (False, 0)
@@ -127,13 +131,19 @@ def import_keys(
 
 
 def _compared(
-    client: BlockingClient, items: Iterable[Item], existing: Container[bytes] | None
+    client: BlockingClient, items: Iterable[Item], existing: Container[bytes] | None, using: Phase
 ) -> Iterator[tuple[Item, tuple[bool, int] | None]]:
-    """Yield each item with whether the cluster has the same value and with the key's lease there, or with None."""
+    """Yield each item with whether the cluster has the same value and with the key's lease there, or with None.
+
+    `using` is the phase of what the caller does with the items.
+    """
+    comparing = Phase("Comparing keys", using.total, KEYS).begin()
     for some in _portions(items):
         values = {key: value for key, value, _ in some if existing is None or key in existing}
-        found = {pair.key: (pair.value == values[pair.key], pair.lease) for pair in read_keys(client, values)}
-        yield from ((item, found.get(item[0])) for item in some)
+        comparing.begin().done += len(some) - len(values)
+        pairs = read_keys(client, values, comparing)
+        found = {pair.key: (pair.value == values[pair.key], pair.lease) for pair in pairs}
+        yield from ((item, found.get(item[0])) for item in using.begin().counted(some))
 
 
 def _portions(items: Iterable[Item]) -> Iterator[list[Item]]:

@@ -10,6 +10,7 @@ from coord.client.op import get
 from coord.client.responses import RangeResponse
 from coord.client.sync import for_commands
 from coord.client.sync.client import BlockingClient
+from coord.command_base.progress import Phase
 from coord.errors import DeadlineExceeded, PermissionDenied, ResourceExhausted
 from coord.types import KeyValue
 
@@ -24,8 +25,8 @@ _GETS_AFTER_WASTE: Final = 4000
 """How many keys are read by gets after a page that was mostly of other keys, before the next page is tried."""
 
 
-def read_keys(client: BlockingClient, keys: Iterable[bytes]) -> Iterator[KeyValue]:
-    """Yield the key-values of those `keys` that exist. They are not all read at one revision."""
+def read_keys(client: BlockingClient, keys: Iterable[bytes], phase: Phase) -> Iterator[KeyValue]:
+    """Yield the key-values of those `keys` that exist, and count all in `phase`. They are not read at one revision."""
     wanted = set(keys)
     ordered = sorted(wanted)
     done = 0
@@ -36,20 +37,22 @@ def read_keys(client: BlockingClient, keys: Iterable[bytes]) -> Iterator[KeyValu
             break  # the user may not read the keys in between, or their values are too large
         yield from (pair for pair in page.kvs if pair.key in wanted)
         reached = bisect_right(ordered, page.kvs[-1].key) if page.more else len(ordered)
+        phase.done += reached - done
         if reached - done < _USEFUL_KEYS_MIN:
-            yield from _by_gets(client, ordered[reached : reached + _GETS_AFTER_WASTE])
+            yield from _by_gets(client, ordered[reached : reached + _GETS_AFTER_WASTE], phase)
             reached += _GETS_AFTER_WASTE
         done = reached
-    yield from _by_gets(client, ordered[done:])
+    yield from _by_gets(client, ordered[done:], phase)
 
 
-def _by_gets(client: BlockingClient, keys: list[bytes]) -> Iterator[KeyValue]:
+def _by_gets(client: BlockingClient, keys: list[bytes], phase: Phase) -> Iterator[KeyValue]:
     for start in range(0, len(keys), _GETS_AT_ONCE):
         some = keys[start : start + _GETS_AT_ONCE]
         try:
             found = _get(client, some)
         except ResourceExhausted, DeadlineExceeded:
             found = [pair for key in some for pair in _get(client, [key])]
+        phase.done += len(some)
         yield from found
 
 

@@ -6,6 +6,7 @@ import tempfile
 from functools import partial
 
 from coord.command_base.errors import CommandError, file_errors
+from coord.command_base.progress import BYTES, Phase
 from coord.copying.importer.atomic_mirror import AtomicImport, BatchFailed
 from coord.copying.importer.etcd_snapshot import compare_counts
 from coord.copying.importer.keys import ImportResult, LeaseGranter
@@ -43,7 +44,9 @@ def read_auth(source: Cluster, retries: Retries) -> StoredAuth:
 def _auth_of_snapshot(source: Cluster) -> StoredAuth:
     # Use an unnamed temporary file, so that the snapshot's secrets do not stay on disk if this process is killed.
     with file_errors(), tempfile.TemporaryFile() as file:
-        file.writelines(source.snapshot())
+        phase = Phase("Reading users and roles", unit=BYTES).begin()
+        for chunk in source.snapshot():
+            phase.done += file.write(chunk)
         file.flush()
         bolt = open_bolt(file, "the snapshot of the source")
         if bolt is None:

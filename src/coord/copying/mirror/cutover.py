@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterator, Sequence
 from attrs import frozen
 
 from coord.command_base.errors import CommandError
+from coord.command_base.progress import KEYS, Phase
 from coord.copying.mirror.changes import Change, Pair
 from coord.copying.mirror.engine import Mirror
 from coord.copying.mirror.json_client import Cluster, MirrorError, operation_of, text
@@ -90,7 +91,8 @@ def leased(mirror: Mirror) -> Iterator[Pair]:
         return
     contenders: list[tuple[int, Pair]] = []
     # Fetch the values too, because etcd 3.7 omits the leases from a keys-only response.
-    for key, value, lease, created, _ in mirror.source.records(prefix, mirror.checkpoint.revision):
+    phase = Phase("Looking for leases", unit=KEYS).begin()
+    for key, value, lease, created, _ in mirror.source.records(prefix, mirror.checkpoint.revision, phase=phase):
         if not lease or mirror.skips(key):
             continue
         pair = mirror.mapping.target_key(key), value, lease
@@ -123,7 +125,8 @@ def end_mirror(mirror: Mirror) -> int:
             contenders.append((lease, [Change(key, None)]))
         else:
             leases.setdefault(lease, []).append(Change(key, None))
-    for lease, changes in (*leases.items(), *contenders):
+    grants = (*leases.items(), *contenders)
+    for lease, changes in Phase("Copying leases", len(grants), "leases").begin().counted(grants):
         try:
             mirror.target.call("lease/grant", {"ID": str(lease), "TTL": str(ttl_s_of(mirror.source, lease))})
         except MirrorError as error:

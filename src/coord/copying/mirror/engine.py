@@ -13,6 +13,7 @@ from attrs import define, evolve, field, frozen
 
 from coord.client.work_keys.catalog import Catalog
 from coord.command_base.errors import CommandError
+from coord.command_base.progress import KEYS, Phase, end_phase
 from coord.copying.mirror.changes import (
     Backlog,
     Change,
@@ -269,6 +270,7 @@ class Mirror:
                     self.on_progress("")
                 self.compare()
                 self.retries.served()
+            end_phase()  # following the source never ends, and `on_progress` reports on that
             self._clearance = None
             self._source_revision()
             try:
@@ -404,7 +406,8 @@ class Mirror:
         self._leased = self.tally.leased
 
     def _source_pairs(self, revision: int) -> Iterator[Pair]:
-        for key, value, lease in self.source.pairs(self.mapping.source, revision):
+        phase = Phase("Comparing keys" if self.checkpoint.revision else "Copying keys", unit=KEYS).begin()
+        for key, value, lease, _, _ in self.source.records(self.mapping.source, revision, phase=phase):
             if not self.skips(key):
                 copy = self.mapping.target_key(key), value, lease
                 self.tally.add(key, copy)
@@ -469,6 +472,7 @@ class Mirror:
             return
         self._drain(backlog)
         self.write_atomically(self._checked_groups(step.changes), step.revision)
+        end_phase()
         self.lag.reached(step.revision)
 
     def _checked_groups(self, changes: Sequence[Change]) -> Iterator[list[Change]]:

@@ -27,6 +27,7 @@ from coord.client.connection.endpoints import Endpoint
 from coord.client.connection.profile_file import ProfileFile
 from coord.client.core.retry import TRANSIENT_LIMITS
 from coord.command_base.errors import LOGIN_FROM_ENVIRONMENT, CommandError, describe_error
+from coord.command_base.progress import Phase
 from coord.copying.mirror.changes import Change, Event, Pair, Record, WatchMessage
 from coord.errors import ApiError, Code, Compacted, Kind, ResourceExhausted, kind_of
 from coord.limits import MIB
@@ -248,14 +249,18 @@ class Cluster:
         """Yield the pairs with a prefix in the order of their keys, page by page."""
         return (one[:3] for one in self.records(prefix, revision, keys_only=keys_only))
 
-    def records(self, prefix: bytes, revision: int = 0, *, keys_only: bool = False) -> Iterator[Record]:
-        """Yield the same as `pairs`, together with the revisions of each key."""
+    def records(
+        self, prefix: bytes, revision: int = 0, *, keys_only: bool = False, phase: Phase | None = None
+    ) -> Iterator[Record]:
+        """Yield the same as `pairs`, together with the revisions of each key. `phase` gets their total and count."""
         asked: Json = {**interval(prefix), "revision": str(revision), "keys_only": keys_only}
         size = PageSize()
         while True:
             answer = self._page(prefix, asked, size)
             records = [_record(one) for one in answer.get("kvs", ())]
-            yield from records
+            if phase is not None and not phase.total:
+                phase.total = int(answer.get("count", 0))
+            yield from records if phase is None else phase.counted(records)
             if not answer.get("more"):
                 return
             asked["key"] = text(records[-1].key + b"\0")

@@ -13,6 +13,7 @@ from typing import Final
 from attrs import define, field
 
 from coord.command_base.errors import CommandError
+from coord.command_base.progress import KEYS, Phase
 from coord.copying.mirror.changes import Event, Record, Tally, by_key, common_prefix
 from coord.copying.mirror.checkpoint import Checkpoint
 from coord.copying.mirror.json_client import Cluster
@@ -198,7 +199,8 @@ class Verification:
         return False
 
     def _source_records(self, revision: int, tally: Tally) -> Iterator[Record]:
-        for key, value, lease, created, changed in self.source.records(self.mapping.source, revision):
+        phase = Phase("Verifying keys", unit=KEYS).begin()
+        for key, value, lease, created, changed in self.source.records(self.mapping.source, revision, phase=phase):
             if not self.skips(key):
                 copy = self.mapping.target_key(key), value, lease
                 tally.add(key, copy)

@@ -67,6 +67,7 @@ def force_new_cluster(
     policy: Policy = BY_HAND,
     on_this_host: Callable[[Member], Member] = lambda member: member,
     wall_clock: Callable[[], float] = time.time,
+    on_copied: Callable[[int], None] = lambda _: None,
 ) -> tuple[int, list[str]]:
     """Make the surviving member the only voter of a new cluster. All is durable on return. This blocks.
 
@@ -84,7 +85,7 @@ def force_new_cluster(
         stage = survivor.engine.stage()
         try:
             writer = NewClusterWriter.begin(stage, random64, policy, wall_clock())
-            copy_pairs(survivor, writer)
+            copy_pairs(survivor, writer, on_copied)
             index = writer.finish(_membership(survivor, policy.keeps_others, on_this_host), index, term)
         finally:
             stage.close()

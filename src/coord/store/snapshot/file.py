@@ -150,11 +150,12 @@ def write_snapshot(
     return encoder.head
 
 
-def copy_pairs(view: View, consumer: PairConsumer) -> None:
-    """Give all pairs of a view to `consumer`, without a file."""
+def copy_pairs(view: View, consumer: PairConsumer, on_copied: Callable[[int], None] = lambda _: None) -> None:
+    """Give all pairs of a view to `consumer`, without a file. `on_copied` gets the number of pairs of each batch."""
     for name in CONTENT:
         for keys, values in batches(view.pairs(name)):
             consumer.put(name, keys, values)
+            on_copied(len(keys))
 
 
 def batches(pairs: Iterator[Pair], chunk_bytes: int | None = None) -> Iterator[tuple[list[bytes], list[bytes]]]:

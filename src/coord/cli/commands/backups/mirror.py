@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import secrets
+import sys
 import time
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
@@ -15,9 +16,11 @@ from coord.cli.command import Command
 from coord.cli.flags import Flag, Parsed, duration_value, int_value, text_value
 from coord.cli.global_flags import Settings, settings_of
 from coord.cli.output.printer import Printer, Report
+from coord.cli.progress import showing_progress
 from coord.cli.stdio import show, show_message
 from coord.client.connection.endpoints import parse_endpoints
 from coord.command_base.errors import CommandError, bad_arguments
+from coord.command_base.progress import Phase
 from coord.copying.importer.atomic_mirror import batch_errors
 from coord.copying.importer.batch import resolve_batch
 from coord.copying.mirror.changes import TxnLimits
@@ -36,6 +39,7 @@ _JUST_NOW_S: Final = 5.0
 only once a second, so the measured lag is above zero even when the target has everything."""
 
 
+@showing_progress("Connecting")
 def _mirror(line: Parsed, settings: Settings) -> None:
     if len(line.words) != 2:
         raise bad_arguments(
@@ -107,7 +111,7 @@ def started_mirror(
     `line` supplies the flags `--replace`, `--insecure` and `--interval`.
     """
     owner = secrets.token_hex(8)
-    progress = _Progress(printer, line.seconds("interval"))
+    progress = _Progress(printer, line.seconds("interval"), has_bar=sys.stdout.isatty() and sys.stderr.isatty())
     mirror = make(owner, progress.update)
     progress.mirror = mirror
     mirror.is_replacing = line.on("replace")
@@ -126,6 +130,7 @@ def started_mirror(
         # Call each cluster once without retries, because a failure at this point usually means a wrong address.
         mirror.target.get(mirror.mapping.checkpoint_key)
         mirror.source.revision(mirror.mapping.source)
+        Phase("Checking both clusters").begin()
         mirror.retries.run(start)
         yield mirror
     except ValueError as error:
@@ -181,6 +186,8 @@ class _Progress:
 
     printer: Printer
     interval_s: float
+    has_bar: bool = False
+    """True if the reader of these reports sees the bar of a full copy, which says more than they could."""
     mirror: Mirror = field(init=False)
     _shown: tuple[int, int, bool] | None = None
     _next_s: float = 0.0
@@ -197,6 +204,8 @@ class _Progress:
             self._next_s = 0.0
         now_s = time.monotonic()
         lag = self.mirror.lag
+        if self.has_bar and not lag.revision:
+            return
         written = self.mirror.written
         seconds = round(lag.seconds(now_s), 1)
         is_behind = lag.revisions > 0 or seconds > _JUST_NOW_S

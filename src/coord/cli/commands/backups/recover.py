@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import random
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack
 from pathlib import Path
 
 from attrs import evolve, frozen
@@ -16,8 +17,10 @@ from coord.cli.confirmation import check_can_confirm, confirm
 from coord.cli.flags import Flag, Parsed, text_value
 from coord.cli.global_flags import Settings, cluster_errors
 from coord.cli.output.printer import Report
+from coord.cli.progress import showing_progress
 from coord.cli.stdio import show, show_message
 from coord.command_base.errors import CommandError, bad_arguments, file_errors
+from coord.command_base.progress import Phase
 from coord.config import ServeConfig, load, read_file
 from coord.disk import ReadOnlyDisk, RealDisk
 from coord.hosts.earlier_revisions import Traces
@@ -35,6 +38,7 @@ from coord.store.offline.resume import resume_cluster
 from coord.text.printable import join_lines
 
 _COLUMNS = ("directory", "member", "last term", "last entry", "revision", "keys", "last write")
+_READING = "Reading the data directory"
 _PLACES = ("config-file", "data-dir")
 _VARIABLES = ("COORD_CONFIG_FILE", "COORD_DATA_DIR")
 
@@ -60,9 +64,8 @@ def _recover(line: Parsed, settings: Settings) -> None:
         return
     printer = settings.printer("report")
     path = _data_dir(line)
-    with file_errors(), open_member(RealDisk(), path) as survivor:
-        check_recovery(survivor, _config(line), BY_HAND, is_forced=line.on("force"))
-        _confirm(survivor, line)
+    with showing_progress(_READING), file_errors(), open_member(RealDisk(), path) as survivor:
+        _check(survivor, line, _config(line), BY_HAND)
         revision, notes = _force(survivor, line, _config(line), BY_HAND)
         names = _others(survivor)
         keys = survivor.keys
@@ -77,6 +80,12 @@ def _recover(line: Parsed, settings: Settings) -> None:
     show(printer.report(Report("recover", (), (), summary, [*words, WAIT_FOR_HOLDERS])))
 
 
+def _check(survivor: OfflineMember, line: Parsed, config: ServeConfig, policy: Policy) -> None:
+    Phase("Asking the other members").begin()
+    check_recovery(survivor, config, policy, is_forced=line.on("force"))
+    _confirm(survivor, line)
+
+
 def _force(
     survivor: OfflineMember,
     line: Parsed,
@@ -85,9 +94,16 @@ def _force(
     on_this_host: Callable[[Member], Member] = lambda member: member,
 ) -> tuple[int, list[str]]:
     policy = evolve(policy, has_long_revisions=line.on("long-revisions"))
+    # The records are nearly all of the pairs that are copied.
+    phase = Phase("Recovering", survivor.engine.record_count()).begin()
     traces = Traces.around(config)
     revision, notes = force_new_cluster(
-        RealDisk(), survivor, _random64, policy=traces.inform(policy), on_this_host=on_this_host
+        RealDisk(),
+        survivor,
+        _random64,
+        policy=traces.inform(policy),
+        on_this_host=on_this_host,
+        on_copied=phase.advance,
     )
     return revision, [*notes, *traces.remember(revision)]
 
@@ -113,20 +129,26 @@ def _recover_host(line: Parsed) -> None:
     from coord.hosts.setup.recovery import Recovery  # imported lazily: it loads `cryptography`
 
     def check(survivor: OfflineMember) -> None:
-        check_recovery(survivor, host.config, RECOVER_HOST, is_forced=line.on("force"))
-        _confirm(survivor, line)
+        _check(survivor, line, host.config, RECOVER_HOST)
 
     def force(survivor: OfflineMember) -> None:
         revision, notes = _force(survivor, line, host.config, RECOVER_HOST, host.on_this_host)
         for text in (_recovered(survivor, revision), *notes, WAIT_FOR_HOLDERS):
             show_message(text)
+        Phase("Starting the node").begin()
 
-    with file_errors(), cluster_errors():
+    def run_node(config: ServeConfig) -> None:
+        display.close()  # without systemd, the node runs in this process, and logs to the terminal
+        host.run_node(config)
+
+    with ExitStack() as display, file_errors(), cluster_errors():
+        display.enter_context(showing_progress("Asking the other members"))
         host = existing_host(line, Recovery)
         if not line.on("force"):
             host.check_quorum_is_lost()
         check_can_confirm(line)
-        host.recover(check, force, show_tokens)
+        Phase(_READING).begin()
+        evolve(host, run_node=run_node).recover(check, force, show_tokens)
 
 
 def _recovered(survivor: OfflineMember, revision: int) -> str:
@@ -146,7 +168,7 @@ def _resume(line: Parsed, settings: Settings) -> None:
     path = _data_dir(line)
     home = layout_of(line).home if "dir" in line.given else None
     printer = settings.printer("report")
-    with file_errors():
+    with showing_progress("Asking the other members"), file_errors():
         chosen = resume_cluster(path, _random64(), is_forced=line.on("force"), home=home)
     words = [
         f"Cluster {chosen:x} is serving again. Its other members resume automatically.",
@@ -249,7 +271,7 @@ def _show(line: Parsed, settings: Settings) -> None:
     failures: list[str] = []
     for path in [Path(word) for word in line.words] or [_data_dir(line)]:
         try:
-            with file_errors(), open_member(ReadOnlyDisk(), path) as survivor:
+            with showing_progress(_READING), file_errors(), open_member(ReadOnlyDisk(), path) as survivor:
                 found.append(_inspect(path, survivor))
         except CommandError as failure:
             failures.append(failure.text)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Final
 
 from attrs import frozen
@@ -127,7 +127,10 @@ def pages_of(client: BlockingClient, key: bytes, options: RangeOptions) -> Itera
     return pages(cursor, lambda first, some: client._page(first, some, None))
 
 
-def _get(line: Parsed, settings: Settings) -> None:
+def print_keys(
+    line: Parsed, settings: Settings, through: Callable[[Iterator[RangeResponse]], Iterator[RangeResponse]] = iter
+) -> None:
+    """Print the keys that `line` selects. The pages of a range pass `through` a function, which may count them."""
     arguments = parse_get(line)
     value_only = line.on("print-value-only")
     if value_only and settings.format != "simple":
@@ -145,7 +148,7 @@ def _get(line: Parsed, settings: Settings) -> None:
             return
         is_begun = False
         try:
-            for part in printer.get_pages(pages_of(client, arguments.key, arguments.options)):
+            for part in printer.get_pages(through(pages_of(client, arguments.key, arguments.options))):
                 show(part)
                 is_begun = True
         except (ApiError, ClientError) as error:
@@ -157,7 +160,7 @@ def _get(line: Parsed, settings: Settings) -> None:
 
 get = Command(
     "get",
-    _get,
+    print_keys,
     usage="<key> [range_end] [flags]",
     text="""
     Get a key, or all keys from <key> up to but not including [range_end], in byte order.

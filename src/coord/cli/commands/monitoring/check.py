@@ -11,8 +11,10 @@ from coord.cli.command import Command, Group
 from coord.cli.flags import Flag, Parsed, duration_value, refuse_extra_arguments, text_value
 from coord.cli.global_flags import Settings, cluster_errors
 from coord.cli.output.json import document
-from coord.cli.stdio import show, show_progress
+from coord.cli.progress import showing_progress
+from coord.cli.stdio import show
 from coord.command_base.errors import EXIT_ERROR, EXIT_FEATURE, EXIT_INPUT, CommandError
+from coord.command_base.progress import Phase
 from coord.text.printable import join_lines
 from coord.text.quoting import quote
 
@@ -70,8 +72,10 @@ def _run_load(settings: Settings, rate: int, callers: int, prefix: str, duration
     import coord
     from coord.cli.commands.monitoring.perf_load import Model, generate_load
 
+    phase = Phase("Writing keys", round(duration_s * 1000))
+
     def progress(elapsed_s: float) -> None:
-        show_progress(f"{elapsed_s:3.0f} / {duration_s:g} s")
+        phase.begin().done = round(elapsed_s * 1000)
 
     options = {"timeout": settings.command_timeout_s, "name": "coord check", **settings.access}
     connect = partial(coord.connect, settings.endpoints, **options)
@@ -82,10 +86,8 @@ def _run_load(settings: Settings, rate: int, callers: int, prefix: str, duration
             clients = [await stack.enter_async_context(connect()) for _ in range(count)]
             return await generate_load(clients, Model(rate, callers), prefix.encode(), duration_s, Random(), progress)
 
-    with cluster_errors():
-        report = trio.run(run)
-    show_progress("")
-    return report
+    with showing_progress("Connecting"), cluster_errors():
+        return trio.run(run)
 
 
 def verdict(report: Report, rate: int) -> tuple[str, bool]:

@@ -2,16 +2,21 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+
 from attrs import evolve
 
 from coord.cli.command import Command
-from coord.cli.commands.keys.get import GET_FLAGS
-from coord.cli.commands.keys.get import get as get_command
+from coord.cli.commands.keys.get import GET_FLAGS, print_keys
 from coord.cli.flags import Flag, Parsed, text_value
 from coord.cli.global_flags import Settings
+from coord.cli.progress import showing_progress
+from coord.client.responses import RangeResponse
 from coord.command_base.errors import bad_arguments
+from coord.command_base.progress import KEYS, Phase
 
 
+@showing_progress("Connecting")
 def _export(line: Parsed, settings: Settings) -> None:
     if file := line.text("etcd"):
         if line.words or line.given.keys() & {"prefix", "from-key", "rev", "consistency"}:
@@ -35,7 +40,15 @@ def _export(line: Parsed, settings: Settings) -> None:
     asked = evolve(
         line, words=line.words or ("",), given=given, defaults={flag.name: flag.default for flag in GET_FLAGS}
     )
-    get_command.run(asked, evolve(settings, format="jsonl"))
+    print_keys(asked, evolve(settings, format="jsonl"), _counted)
+
+
+def _counted(pages: Iterator[RangeResponse]) -> Iterator[RangeResponse]:
+    phase = Phase("Exporting", unit=KEYS).begin()
+    for page in pages:
+        phase.total = phase.total or page.count
+        phase.done += len(page.kvs)
+        yield page
 
 
 export = Command(

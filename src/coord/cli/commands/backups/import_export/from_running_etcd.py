@@ -15,6 +15,7 @@ from coord.cli.output.printer import Report
 from coord.cli.stdio import show, show_message
 from coord.client.connection.name import client_name
 from coord.command_base.errors import bad_arguments
+from coord.command_base.progress import Phase
 from coord.copying.importer.atomic_mirror import AtomicImport
 from coord.copying.importer.etcd_snapshot import check_protected
 from coord.copying.importer.running_etcd import call_as_root, cut_over, read_auth
@@ -34,6 +35,7 @@ def import_running(line: Parsed, settings: Settings) -> None:
         )
     settings.refuse_namespace("an import from a running etcd always writes to the whole cluster")
     printer = settings.printer("report")
+    Phase("Connecting").begin()
     # Prompt for the password now and store it in the settings, so that the connections below do not each prompt.
     settings = evolve(settings, password=settings.credentials[1])
     source = cluster_of("source", line.words[0], settings_with("source-", line, settings), "source-")

@@ -17,11 +17,13 @@ from coord.cli.commands.backups.packed_files import START_BYTES, packing_of
 from coord.cli.flags import Flag, Parsed, duration_value, text_value
 from coord.cli.global_flags import Settings
 from coord.cli.output.printer import Report
+from coord.cli.progress import showing_progress
 from coord.cli.stdio import report_ignored, show, show_message
 from coord.cli.waiting import showing_warnings
 from coord.client.connection.name import client_name
 from coord.client.recipes.outages import WAIT_LOG
 from coord.command_base.errors import EXIT_INPUT, CommandError, bad_arguments
+from coord.command_base.progress import Phase
 from coord.copying.bucket.url import is_bucket_url
 from coord.copying.importer.batch import batch
 from coord.copying.importer.json_lines import read_pairs
@@ -58,6 +60,7 @@ _RUNNING_ETCD_FLAGS: Final = (
 
 
 @showing_warnings(WAIT_LOG)
+@showing_progress("Opening the source")
 def _import(line: Parsed, settings: Settings) -> None:
     if len(line.words) != 1:
         raise bad_arguments(
@@ -141,9 +144,10 @@ def _import_file(file: BinaryIO, name: str, line: Parsed, settings: Settings) ->
     # Members record which client wrote each revision. A small import is one ordinary transaction, so the client's name
     # is the only thing that marks it as an import in that record.
     name = client_name(program="coord import")
+    Phase("Connecting").begin()
     with settings.client(exactly_once=True, name=name) as client, batch(client) as changes:
         items = ((key, value, 0) for key, value in found.items())
-        result = import_keys(client, changes, items, is_dry_run, spared(client, line))
+        result = import_keys(client, changes, items, is_dry_run, spared(client, line), total=len(found))
     result.settle(changes)
     result.left_out += leased
     return result

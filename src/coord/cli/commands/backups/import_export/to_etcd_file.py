@@ -17,8 +17,9 @@ from coord.cli.commands.backups.snapshot.replacing import check_object_is_replac
 from coord.cli.global_flags import Settings
 from coord.cli.output.printer import Report
 from coord.cli.signals import Interrupted, interruptible
-from coord.cli.stdio import show, show_progress
+from coord.cli.stdio import show
 from coord.command_base.errors import CommandError, bad_arguments, file_errors
+from coord.command_base.progress import counted_read
 from coord.copying.bucket.url import is_url, parse_url
 from coord.disk import RealFile
 from coord.etcd.files.from_etcd import joined
@@ -47,10 +48,10 @@ def _new_object(text: str) -> Iterator[BinaryIO]:
         yield file
         size = file.seek(0, os.SEEK_END)
         file.seek(0)
+        read = counted_read("Uploading", file)
         with storage.writing(url, size) as write:
-            while data := file.read(MIB):
+            while data := read(MIB):
                 write(data)
-                show_progress(f"{human_bytes(file.tell())} of {human_bytes(size)} sent")
 
 
 def export_etcd(name: str, settings: Settings) -> None:
@@ -65,8 +66,6 @@ def export_etcd(name: str, settings: Settings) -> None:
             size = os.fstat(file.fileno()).st_size
     except Interrupted:
         raise CommandError(f"interrupted: {name} was not written") from None
-    finally:
-        show_progress("")
     revision = contents.meta.revision
     summary = {"file": name, "revision": revision, "totalKey": contents.keys, "totalSize": size}
     summary |= asdict(counts)

@@ -11,14 +11,14 @@ from typing import TYPE_CHECKING, BinaryIO
 
 from attrs import evolve, frozen
 
-from coord.cli.stdio import show_message, show_progress
+from coord.cli.stdio import show_message
 from coord.command_base.errors import CommandError
+from coord.command_base.progress import BYTES, Phase
 from coord.copying.bucket.failures import DeniedError, MissingError, OddNameError
 from coord.copying.bucket.names import Named, backups_among, check_one_cluster_saves, highest, newest, rivals
 from coord.copying.bucket.url import BucketUrl, parse_url
 from coord.errors import DamageError
 from coord.text.shell import for_shell
-from coord.text.sizes import human_bytes
 
 if TYPE_CHECKING:
     from _typeshed import WriteableBuffer
@@ -94,7 +94,7 @@ class Stored:
 
     @contextmanager
     def open(self) -> Iterator[BinaryIO]:
-        """Yield the backup's content as a non-seekable stream, and show the download's progress."""
+        """Yield the backup's content as a non-seekable stream, and count the download's progress."""
         with pointing_to_list(str(self.version.url.beside(""))), self._download() as pipe:
             yield pipe
 
@@ -111,13 +111,8 @@ class Stored:
             file.seek(0)
             yield file
 
-    @contextmanager
-    def _download(self) -> Iterator[BinaryIO]:
-        try:
-            with io.BufferedReader(_Download(self.storage.read(self.version), self.version.size_bytes)) as pipe:
-                yield pipe
-        finally:
-            show_progress("")
+    def _download(self) -> BinaryIO:
+        return io.BufferedReader(_Download(self.storage.read(self.version), self.version.size_bytes))
 
     def inform(self, policy: Policy) -> Policy:
         """Return `policy`, updated with the highest revision in the names of the other backups in this folder (S55).
@@ -169,8 +164,7 @@ def _choose(storage: Storage, folder: BucketUrl, only_inspects: bool, at_least: 
 class _Download(io.RawIOBase):
     def __init__(self, parts: Iterator[bytes], size_bytes: int) -> None:
         self._parts = parts
-        self._size_bytes = size_bytes
-        self._done_bytes = 0
+        self._phase = Phase("Downloading", size_bytes, BYTES).begin()
         self._part = io.BytesIO()
 
     def readable(self) -> bool:
@@ -181,7 +175,5 @@ class _Download(io.RawIOBase):
             return count
         part = next(self._parts, b"")
         self._part = io.BytesIO(part)
-        self._done_bytes += len(part)
-        is_done = self._done_bytes == self._size_bytes
-        show_progress("" if is_done else f"{human_bytes(self._done_bytes)} of {human_bytes(self._size_bytes)}")
+        self._phase.done += len(part)
         return self._part.readinto(buffer)

@@ -5,7 +5,6 @@ from __future__ import annotations
 import fcntl
 import os
 import stat
-import time
 from collections.abc import Callable, Generator, Iterator
 from contextlib import contextmanager, suppress
 from itertools import count
@@ -16,16 +15,16 @@ from attrs import evolve
 
 from coord.cli.commands.backups.snapshot.replacing import check_file_is_replaceable
 from coord.cli.global_flags import Settings
-from coord.cli.stdio import show_message, show_progress
+from coord.cli.stdio import show_message
 from coord.client.core.retry import is_outage
 from coord.command_base.errors import CommandError, NotYetError
+from coord.command_base.progress import BYTES, Phase
 from coord.command_base.wait import Wait
 from coord.errors import CoordError, DeadlineExceeded, FailedPrecondition, ResourceExhausted, Unavailable
 from coord.files.atomic_file import Replacement
 from coord.limits import KIB, MIB
 from coord.store.snapshot.contents import Contents, inspect
 from coord.store.snapshot.file import Read
-from coord.text.sizes import human_bytes
 
 if TYPE_CHECKING:
     from coord.client.sync.client import BlockingClient
@@ -35,8 +34,6 @@ CHUNK_TIMEOUT_S: Final = 30.0
 backup as a whole has no time limit."""
 _BUSY_PAUSE_S: Final = 10.0
 _SYNC_BYTES: Final = 512 * KIB
-_SHOW_S: Final = 0.2
-"""The progress line is updated at most this often. Nobody could read a number that changes faster."""
 
 
 type OnBegin = Callable[["BlockingClient"], None]
@@ -73,6 +70,7 @@ def fetch(
             break
         if not attempt:
             show_message(f"Waiting for a node that is busy: {busy.text}")
+        Phase("Waiting for a node").begin()
         wait.pause()
     hint = next((one.hint for one in failures), "")
     if not serializable and any(isinstance(one.__cause__, Unavailable | DeadlineExceeded) for one in failures):
@@ -90,12 +88,13 @@ def is_transient(error: CommandError) -> bool:
 
 
 def _fetch(settings: Settings, serializable: bool, on_begin: OnBegin | None) -> Iterator[bytes]:
+    Phase("Connecting").begin()
     with settings.client() as client:
+        phase = Phase("Saving the snapshot", unit=BYTES).begin()
         backup = client.snapshot(serializable=serializable).id
         if on_begin is not None:
             on_begin(client)
         size = offset = 0
-        show_at = 0.0
         wait = Wait()
         while not size or offset < size:
             answer = client.snapshot(backup, offset, timeout=max(CHUNK_TIMEOUT_S, settings.command_timeout_s))
@@ -105,12 +104,11 @@ def _fetch(settings: Settings, serializable: bool, on_begin: OnBegin | None) -> 
                 continue
             wait = Wait()
             offset += len(answer.piece)
-            # Update the download's progress line, but only once the node has an estimate of the backup's total size.
-            if size > offset + 1 and time.monotonic() >= show_at:
-                show_at = time.monotonic() + _SHOW_S
-                show_progress(f"{human_bytes(offset)} of about {human_bytes(size)}")
+            phase.done = offset
+            # Until the node has an estimate of the total size, it names one byte more than it has sent.
+            if size != offset + 1:
+                phase.total = size
             yield answer.piece
-        show_progress("")
         with suppress(CoordError):
             client.snapshot(backup, size)  # a read at the end lets the node release the backup
 

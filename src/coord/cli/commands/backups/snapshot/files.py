@@ -14,7 +14,9 @@ from typing import BinaryIO, Final, Protocol, runtime_checkable
 from coord.cli.commands.backups.packed_files import START_BYTES, packing_of
 from coord.cli.commands.backups.snapshot.bucket import Stored, list_hint, pointing_to_list
 from coord.cli.flags import Parsed
+from coord.cli.progress import showing_progress
 from coord.command_base.errors import CommandError, bad_arguments
+from coord.command_base.progress import Phase, counted_read
 from coord.copying.bucket.names import backups_among
 from coord.copying.bucket.url import is_url
 from coord.etcd.files.bolt_pages import is_like_meta
@@ -26,6 +28,7 @@ from coord.store.snapshot.file import Read
 from coord.text.shell import for_shell
 
 PIPE: Final = "-"
+VERIFYING: Final = "Verifying"
 
 
 def file_of(line: Parsed) -> str:
@@ -64,18 +67,24 @@ description for the error, and the command to suggest instead."""
 
 
 @contextmanager
-def open_snapshot(name: str | Stored, *, is_checked: bool = True) -> Iterator[tuple[Read, str]]:
+def open_snapshot(name: str | Stored, *, is_checked: bool = True, doing: str = "Reading") -> Iterator[tuple[Read, str]]:
     """Open a snapshot file, a URL, or standard input for `-`. Yield a read function and a name for messages.
 
-    An etcd snapshot is converted to coord's format as it is read. Its SHA-256 is verified if `is_checked`.
+    An etcd snapshot is converted to coord's format as it is read. Its SHA-256 is verified if `is_checked`. A terminal
+    shows the progress, as the phase `doing`.
     """
-    name = locate(name)
+    with showing_progress("Looking for the backup"), _opened(locate(name), is_checked, doing) as opened:
+        yield opened
+
+
+@contextmanager
+def _opened(name: str | Stored, is_checked: bool, doing: str) -> Iterator[tuple[Read, str]]:
     if isinstance(name, Stored):
-        with name.open() as pipe, _piped(pipe, str(name), is_checked) as read:
+        with name.open() as pipe, _piped(pipe.read, str(name), is_checked, doing) as read:
             yield read, str(name)
         return
     if name == PIPE:
-        with _piped(sys.stdin.buffer, "standard input", is_checked) as read:
+        with _piped(counted_read(doing, sys.stdin.buffer), "standard input", is_checked, doing) as read:
             yield read, "standard input"
         return
     path = Path(name)
@@ -86,34 +95,34 @@ def open_snapshot(name: str | Stored, *, is_checked: bool = True) -> Iterator[tu
         raise CommandError(f"{name} is a directory, not a snapshot file", hint=hint)
     with path.open("rb") as file, pointing_to_list(str(path.parent)) if backups_among([path.name]) else nullcontext():
         if not file.seekable():
-            with _piped(file, name, is_checked) as read:
+            with _piped(counted_read(doing, file), name, is_checked, doing) as read:
                 yield read, name
             return
         refuse_foreign_file(file, name, name)
-        yield read_etcd(file, name, is_checked=is_checked) or file.read, name
+        yield read_file(file, name, doing, is_checked=is_checked), name
 
 
 @contextmanager
-def _piped(pipe: BinaryIO, name: str, is_checked: bool) -> Iterator[Read]:
+def _piped(read_pipe: Read, name: str, is_checked: bool, doing: str) -> Iterator[Read]:
     """Yield a function that reads a snapshot from a pipe.
 
     An etcd snapshot needs random access, so it is first copied to a temporary file.
     """
-    start = pipe.read(START_BYTES)
+    start = read_pipe(START_BYTES)
     _refuse_foreign(name, start, "FILE")
     if not is_like_meta(start):
         first = io.BytesIO(start)
 
         def read(length: int) -> bytes:
             data = first.read(length)
-            return data + pipe.read(length - len(data))
+            return data + read_pipe(length - len(data))
 
         yield read
         return
     with tempfile.TemporaryFile() as file:
         # Limit the copy, because the pipe may never end. The bolt header gives the database's size, but a file that was
         # copied from etcd's data directory has unused space after that, so allow some extra.
-        chunk = start + pipe.read(MIB)
+        chunk = start + read_pipe(MIB)
         size_max = size_of(chunk) + _SPARE_BYTES
         while chunk:
             if file.tell() + len(chunk) > size_max:
@@ -122,9 +131,9 @@ def _piped(pipe: BinaryIO, name: str, is_checked: bool) -> Iterator[Read]:
                     hint="take the snapshot again",
                 )
             file.write(chunk)
-            chunk = pipe.read(MIB)
+            chunk = read_pipe(MIB)
         file.seek(0)
-        yield read_etcd(file, name, is_checked=is_checked) or file.read
+        yield read_file(file, name, doing, is_checked=is_checked)
 
 
 def refuse_foreign_file(file: BinaryIO, name: str, name_in_hint: str) -> None:
@@ -143,11 +152,12 @@ def _refuse_foreign(name: str, start: bytes, file: str) -> None:
             raise CommandError(f"{name} is not a snapshot: {what}", hint=remedy.format(for_shell(file)))
 
 
-def read_etcd(file: BinaryIO, name: str, *, is_checked: bool) -> Read | None:
-    """Return a reader that presents an etcd snapshot in coord's format, or None if the file is not from etcd."""
-    bolt = open_bolt(file, name) if file.seekable() else None
+def read_file(file: BinaryIO, name: str, doing: str, *, is_checked: bool = True) -> Read:
+    """Begin the phase `doing`, and return a reader that presents a seekable snapshot file in coord's format."""
+    bolt = open_bolt(file, name)
     if bolt is None:
-        return None
+        return counted_read(doing, file)
+    Phase(doing).begin()  # etcd's file is read in several passes and in no order, so its size says nothing
     if is_checked:
         bolt.check()
     from coord.etcd.files.from_etcd import EtcdSnapshot, EtcdView  # lazy: coord's own files need no conversion

@@ -21,8 +21,10 @@ from coord.cli.commands.backups.snapshot.files import PIPE, file_of, locate, ope
 from coord.cli.flags import Flag, Parsed, int_value, list_value, text_value
 from coord.cli.global_flags import Settings
 from coord.cli.output.printer import Report
-from coord.cli.stdio import show, show_message, show_progress
+from coord.cli.progress import showing_progress
+from coord.cli.stdio import show, show_message
 from coord.command_base.errors import bad_arguments, file_errors
+from coord.command_base.progress import Phase, counted_read
 from coord.config import ServeConfig, load, read_file
 from coord.config.etcd.data_directory import MEMBER_DATA
 from coord.disk import RealDisk, creating_for_owner
@@ -46,6 +48,7 @@ from coord.text.sizes import size_bytes
 if TYPE_CHECKING:
     from coord.store.offline.replay import RestorePoint
 
+_RESTORING: Final = "Restoring"
 _OPTIONS = (
     "config-file",
     "data-dir",
@@ -141,8 +144,10 @@ def replayed(line: Parsed, read: Read, name: str, path: Path) -> Iterator[tuple[
         return
     from coord.store.offline.replay import RestorePoint, replay, time_text
 
+    replaying = Phase("Replaying the archive")
+
     def show_time(time_ms: int) -> None:
-        show_progress(f"At {time_text(time_ms)}")
+        replaying.begin().name = f"Replaying the archive, at {time_text(time_ms)}"
 
     if moment is not None and moment.time_ms:
         show_message(understood("at", moment.time_ms, int(time.time() * 1000)))
@@ -159,7 +164,6 @@ def replayed(line: Parsed, read: Read, name: str, path: Path) -> Iterator[tuple[
             reached = replay(disk, read, name, directory, moment or RestorePoint(), work, show_time)
         finally:
             gc.enable()
-            show_progress("")
         notes = ["The archive has no changes between the backup and the restore point."]
         if reached.time_ms:
             notes = [
@@ -173,7 +177,7 @@ def replayed(line: Parsed, read: Read, name: str, path: Path) -> Iterator[tuple[
         if reached.damage and moment is None:
             notes.append(f"Later changes may be missing: {reached.damage}.")
         with reached.file.open("rb") as file:
-            yield file.read, f"{name} with {archive}", notes
+            yield counted_read(_RESTORING, file), f"{name} with {archive}", notes
 
 
 @contextmanager
@@ -229,7 +233,7 @@ def restore_file(
         founders = evolve(founders, policy=file.inform(founders.policy))
     with (
         file_errors(),
-        open_snapshot(file, is_checked=not line.on("skip-hash-check")) as backup,
+        open_snapshot(file, is_checked=not line.on("skip-hash-check"), doing=_RESTORING) as backup,
         replayed(line, *backup, path) as (read, name, notes),
     ):
         contents = restore_snapshot(RealDisk(), read, name, path, founders, lambda: rng.randrange(1, 2**64))
@@ -246,6 +250,7 @@ def restore_file(
     return contents, words
 
 
+@showing_progress("Looking for the backup")
 def _restore(line: Parsed, settings: Settings) -> None:
     printer = settings.printer("report")
     bump = bump_of(line)

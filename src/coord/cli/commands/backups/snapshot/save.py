@@ -16,9 +16,10 @@ from coord.cli.commands.backups.snapshot.download import fetch, new_file, to_fil
 from coord.cli.commands.backups.snapshot.expectation import EXPECT_EVERY, report_backup
 from coord.cli.commands.backups.snapshot.files import (
     PIPE,
+    VERIFYING,
     file_of,
     inspect,
-    read_etcd,
+    read_file,
     refuse_foreign_file,
 )
 from coord.cli.commands.backups.snapshot.upload import remove_old, to_bucket
@@ -26,8 +27,9 @@ from coord.cli.commands.backups.snapshot.verify import describe, summary_of
 from coord.cli.flags import Flag, Parsed, int_value, text_value
 from coord.cli.global_flags import Settings
 from coord.cli.output.printer import Report
+from coord.cli.progress import showing_progress
 from coord.cli.signals import Interrupted, interruptible
-from coord.cli.stdio import show, show_message, show_progress
+from coord.cli.stdio import show, show_message
 from coord.command_base.errors import CommandError, bad_arguments, file_errors
 from coord.copying.bucket.url import EXAMPLE, is_url
 
@@ -59,7 +61,7 @@ def _save(line: Parsed, settings: Settings) -> None:
     began = time.monotonic()
     os.nice(_NICE)
     try:
-        with interruptible(), file_errors():
+        with showing_progress("Connecting", prints_text=name != PIPE), interruptible(), file_errors():
             if url is not None:
                 url, contents = to_bucket(url, settings, serializable=is_serializable)
                 name = str(url)
@@ -68,8 +70,6 @@ def _save(line: Parsed, settings: Settings) -> None:
                 contents = to_pipe(chunks, sys.stdout.buffer) if name == PIPE else to_file(chunks, Path(name))
     except Interrupted:
         raise CommandError("interrupted: the backup was not saved") from None
-    finally:
-        show_progress("")
     seconds = round(time.monotonic() - began, 1)
     if name == PIPE:
         show_message(f"Snapshot written: {describe(contents)}, {seconds} s")
@@ -80,9 +80,11 @@ def _save(line: Parsed, settings: Settings) -> None:
     if "expect-every" in line.given:
         report_backup(settings, line.number("expect-every"))
     if url is not None and keep:
-        remove_old(url, keep)
+        with showing_progress("Removing old backups"):
+            remove_old(url, keep)
 
 
+@showing_progress("Looking for the backup")
 def _fetch(line: Parsed, settings: Settings) -> None:
     if len(line.words) != 2 or line.words[1] == PIPE or is_url(line.words[1]):
         raise bad_arguments(
@@ -96,7 +98,7 @@ def _fetch(line: Parsed, settings: Settings) -> None:
         with interruptible(), file_errors(), new_file(path) as file, stored.open() as pipe:
             shutil.copyfileobj(pipe, file)
             refuse_foreign_file(file, str(stored), "FILE")
-            contents = inspect(read_etcd(file, str(stored), is_checked=True) or file.read, str(stored))
+            contents = inspect(read_file(file, str(stored), VERIFYING), str(stored))
     except Interrupted:
         raise CommandError(f"interrupted: {path} was not written") from None
     summary = {"file": str(path), **summary_of(contents)}

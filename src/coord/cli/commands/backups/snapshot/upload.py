@@ -13,8 +13,9 @@ from coord.cli.commands.backups.snapshot.bucket import storage_of
 from coord.cli.commands.backups.snapshot.download import fetch, is_transient, write_checked
 from coord.cli.commands.backups.snapshot.replacing import check_object_is_replaceable
 from coord.cli.global_flags import Settings
-from coord.cli.stdio import show_message, show_progress
+from coord.cli.stdio import show_message
 from coord.command_base.errors import CommandError
+from coord.command_base.progress import Phase
 from coord.command_base.wait import Wait
 from coord.copying.bucket.failures import UnconfirmedError
 from coord.copying.bucket.names import backups_among, name_for, surplus
@@ -49,7 +50,7 @@ def to_bucket(url: BucketUrl, settings: Settings, *, serializable: bool) -> tupl
         except CommandError as error:
             if not is_transient(error):
                 raise
-            show_progress("")
+            Phase("Waiting to try again").begin()
             show_message(f"Warning: trying again in {pause_s:g} s: {error.text}")
             Wait(pause_s=pause_s, pause_s_max=pause_s).pause()
             # The storage may have stored the backup, and failed only to say so.

@@ -6,6 +6,7 @@ from typing import Any
 
 from coord.cli.command import Command
 from coord.cli.commands.backups.snapshot.files import (
+    VERIFYING,
     file_of,
     inspect,
     locate,
@@ -14,19 +15,22 @@ from coord.cli.commands.backups.snapshot.files import (
 from coord.cli.flags import Parsed
 from coord.cli.global_flags import Settings
 from coord.cli.output.printer import Report
+from coord.cli.progress import showing_progress
 from coord.cli.stdio import show
 from coord.command_base.errors import file_errors
 from coord.store.snapshot.contents import Contents
 from coord.text.sizes import human_bytes
 
 
+@showing_progress("Looking for the backup")
 def _verify(line: Parsed, settings: Settings) -> None:
     printer = settings.printer("report")
-    with file_errors(), open_snapshot(locate(file_of(line), only_inspects=True)) as (read, name):
+    with file_errors(), open_snapshot(locate(file_of(line), only_inspects=True), doing=VERIFYING) as (read, name):
         contents = inspect(read, name)
     show(printer.report(Report("snapshot", (), (), summary_of(contents), [f"{name} is good: {describe(contents)}"])))
 
 
+@showing_progress("Looking for the backup")
 def _status(line: Parsed, settings: Settings) -> None:
     printer = settings.printer("report")
     with file_errors(), open_snapshot(locate(file_of(line), only_inspects=True)) as (read, name):
