@@ -128,7 +128,7 @@ def verification_of(source: dict[bytes, int], target: dict[bytes, int]) -> Verif
 
     def cluster(leases: dict[bytes, int]) -> SimpleNamespace:
         records = [Record(key, b"", lease, 2, 2) for key, lease in leases.items()]
-        return SimpleNamespace(records=lambda *_: iter(records), endpoint=InMemory.new("cluster").endpoint)
+        return SimpleNamespace(records=lambda *_, **__: iter(records), endpoint=InMemory.new("cluster").endpoint)
 
     mapping, checkpoint = KeyMapping(b"", b""), Checkpoint(2, b"", "m")
     return Verification(cluster(source), cluster(target), mapping, lambda _: False, checkpoint, 2, 2)
