@@ -67,6 +67,14 @@ def test_a_chosen_format_is_the_same_as_in_a_pipe(endpoint):
 
 
 @pytest.mark.slow
+def test_an_export_is_json_lines_at_a_terminal_too(endpoint):
+    in_pipe(endpoint, "put exported 1")
+    piped = in_pipe(endpoint, "export exported")
+    assert piped.startswith('{"key":"exported"')
+    assert on_terminal(endpoint, "export exported", stderr=subprocess.DEVNULL) == piped
+
+
+@pytest.mark.slow
 def test_health_stays_on_a_redirected_stderr(endpoint, tmp_path):
     assert f"{GREEN}healthy" in on_terminal(endpoint, "endpoint health")
     with (tmp_path / "log").open("wb") as log:
