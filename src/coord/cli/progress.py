@@ -130,9 +130,10 @@ class _Line:
         with ExitStack() as stack:
             stack.callback(setattr, stdio, "status_line", None)
             stdio.status_line = self
-            if signal.getsignal(signal.SIGTERM) is signal.SIG_DFL:
+            is_main = threading.current_thread() is threading.main_thread()
+            if is_main and signal.getsignal(signal.SIGTERM) is signal.SIG_DFL:
                 signal.signal(signal.SIGTERM, self._terminate)
-                stack.callback(signal.signal, signal.SIGTERM, signal.SIG_DFL)
+                stack.callback(self._release_sigterm)
             stack.callback(self._end)
             with suppress(RuntimeError):  # the limit on threads is reached
                 threading.Thread(target=self._run, name="progress", daemon=True).start()
@@ -160,6 +161,11 @@ class _Line:
             finally:
                 self._is_within_line = False
                 self._due_s = time.monotonic() + _DELAY_S
+
+    def _release_sigterm(self) -> None:
+        # `coord recover --dir` has installed a handler of its own by the time that it ends the line.
+        if signal.getsignal(signal.SIGTERM) == self._terminate:
+            signal.signal(signal.SIGTERM, signal.SIG_DFL)
 
     def _terminate(self, number: int, _: object) -> None:
         self._end()

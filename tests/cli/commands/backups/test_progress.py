@@ -251,6 +251,20 @@ def test_a_blocked_command_shows_its_phase(start: Start, tmp_path: Path, words: 
 
 
 @pytest.mark.slow
+def test_the_line_leaves_a_later_handler_of_sigterm_in_place(start: Start) -> None:
+    python, flag, code = script("import signal; signal.signal(signal.SIGTERM, lambda *_: print('handled'))")
+    assert start([python, flag, code + "signal.raise_signal(signal.SIGTERM)"]).end() == ["handled"]
+
+
+@pytest.mark.slow
+def test_the_line_works_outside_the_main_thread(start: Start) -> None:
+    code = "import threading; threading.Thread(target=progress.showing_progress('Working')(frames)).start()"
+    terminal = start([sys.executable, "-c", PRELUDE + code])
+    assert terminal.end() == []
+    assert b"Working" in terminal.data
+
+
+@pytest.mark.slow
 def test_the_line_does_without_rich(start: Start) -> None:
     python, flag, code = script("frames()")
     terminal = start([python, flag, "import sys; sys.modules['rich'] = None" + code])
