@@ -334,3 +334,8 @@ def test_each_command_counts_up_to_its_total(tmp_path: Path, start: Start, monke
         assert all(line.startswith("Revision") for line in terminal.end())
         assert b"Copying keys" in terminal.data
         assert b"Copying keys" not in terminal.data.partition(b"up to date, 5000")[2]
+
+        # A chosen format keeps the reports of the first copy, for which the bar otherwise stands in.
+        terminal = start([*COORD, *mirror[:3], "--prefix=k", "--dest-prefix=d", "--interval=1ms", "-w", "json"])
+        terminal.wait_for('"written":5000')
+        assert b'{"revision":0,' in terminal.data

@@ -72,7 +72,7 @@ def _mirror(line: Parsed, settings: Settings) -> None:
     # Reserve one operation of each transaction for writing the mirror's checkpoint key.
     txn_limits = TxnLimits(line.number("max-txn-ops") - 1, MIB)
     make = partial(Mirror, source, target, mapping, txn_limits, partial(resolve_batch_in, there))
-    with closing(source), closing(target), started_mirror(make, line, printer) as mirror:
+    with closing(source), closing(target), started_mirror(make, line, settings) as mirror:
         if line.on("finish"):
             _finish(mirror, printer)
             return
@@ -103,15 +103,16 @@ def resolve_batch_in(target: Settings, lease: int) -> None:
 def started_mirror(
     make: Callable[[str, Callable[[str], None]], Mirror],
     line: Parsed,
-    printer: Printer,
+    settings: Settings,
     begin: Callable[[Mirror, Checkpoint, int], None] = Mirror.begin,
 ) -> Iterator[Mirror]:
     """Create a mirror, let `begin` take over the checkpoint of any earlier run, and yield it.
 
-    `line` supplies the flags `--replace`, `--insecure` and `--interval`.
+    `line` supplies the flags `--replace`, `--insecure` and `--interval`, and `settings` the output format.
     """
     owner = secrets.token_hex(8)
-    progress = _Progress(printer, line.seconds("interval"), has_bar=sys.stdout.isatty() and sys.stderr.isatty())
+    has_bar = settings.is_for_person and sys.stderr.isatty()
+    progress = _Progress(settings.printer("report"), line.seconds("interval"), has_bar)
     mirror = make(owner, progress.update)
     progress.mirror = mirror
     mirror.is_replacing = line.on("replace")

@@ -51,7 +51,7 @@ def import_running(line: Parsed, settings: Settings) -> None:
             resolve = partial(resolve_batch_in, settings)
             make = partial(Mirror, source, target, KeyMapping(b"", b""), limits, resolve)
             atomic = AtomicImport(client, show_message, partial(spared, client, line))
-            with started_mirror(make, line, printer, atomic.begin) as mirror:
+            with started_mirror(make, line, settings, atomic.begin) as mirror:
                 assert mirror.spared is not None
                 left_alone = set(mirror.spared.markers.values())
                 for text in left_alone_lines(left_alone):
