@@ -123,6 +123,28 @@ def test_a_person_is_told_that_there_is_no_such_queue(endpoint):
 
 
 @pytest.mark.slow
+def test_an_empty_queue_is_not_denied_to_a_user_who_cannot_see_its_marker(tmp_path):
+    with node(tmp_path / "n1") as server:
+        with coord.connect_sync(server.endpoint) as client:
+            client.queue("mail").put(b"")
+            client.queue("mail").get()
+        for line in (
+            "user add root:secret",
+            "user grant-role root root",
+            "user add worker:secret",
+            "role add worker",
+            "role grant-permission worker readwrite mail/ --prefix",
+            "role grant-permission worker readwrite team/ --prefix",
+            "user grant-role worker worker",
+            "auth enable --insecure",
+        ):
+            assert in_pipe(server.endpoint, line)
+        shown = on_terminal(server.endpoint, "queues mail --user=worker:secret")
+        assert shown.splitlines()[-1].split() == ["mail", "0", "0", "0", "0"]
+        assert "No queue" in on_terminal(server.endpoint, "queues team/nosuch --user=worker:secret")
+
+
+@pytest.mark.slow
 def test_the_items_of_a_queue_have_headings(endpoint):
     with coord.connect_sync(endpoint) as client:
         client.queue("mail").put(b"a\n", id="first")

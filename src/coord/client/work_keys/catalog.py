@@ -144,6 +144,14 @@ def read() -> Steps[Catalog]:
     return Catalog({key: entry for key, entry, _ in (yield from _markers())})
 
 
+def may_have_queue(name: bytes, user: str) -> Steps[bool]:
+    """Return whether a queue is listed, or may have a marker beside its prefix that `user` cannot see."""
+    if name in (yield from read()).names(QUEUE):
+        return True
+    _, *beside = markers_of(name + b"/")
+    return bool(beside) and not (yield from _may_use(user, beside[0], ask_once))
+
+
 def read_with_notes(declared_until: int | None = None) -> Steps[Catalog]:
     """Read the catalog with its queues' notes. With `declared_until`, omit what was declared after that revision."""
     found = yield from _markers()
