@@ -152,11 +152,16 @@ class Settings:
     given: Profile = field(default=Profile(()), kw_only=True)
     """Only the values that were given in flags and environment variables, without those of the profile file."""
     follows_members: bool = field(default=True, kw_only=True)
-    is_for_person: bool = field(default=False, kw_only=True)
-    """True if stdout is a terminal and no format was chosen. Only then may the output differ from that for a pipe."""
+    is_on_screen: bool = field(default=False, kw_only=True)
+    """True if stdout is a terminal and the user has chosen no format."""
     _asked: dict[str, str] = field(factory=dict, repr=False, eq=False, alias="asked")
     """Passwords that were typed at the prompt, by user. Copies of the settings share this dict, so that a command
     prompts only once."""
+
+    @property
+    def is_for_person(self) -> bool:
+        """True if the output may differ from that for a pipe. A command that sets its own format keeps that."""
+        return self.is_on_screen and self.format == "simple"
 
     def printer(self, method: str, *, value_only: bool = False) -> Printer:
         """Return the printer for the chosen output format. `method` is the printer method that the command will call.
@@ -366,7 +371,7 @@ def settings_of(line: Parsed, environ: Mapping[str, str] | None = None, *, has_p
         profile=profile,
         given=given,
         follows_members=values["follow-members"],
-        is_for_person=not has_format and sys.stdout.isatty(),
+        is_on_screen=not has_format and sys.stdout.isatty(),
     )
 
 

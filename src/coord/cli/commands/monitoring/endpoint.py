@@ -178,7 +178,7 @@ def _beside(health: Health, clusters: Iterable[int]) -> Health:
 
 def _health(line: Parsed, settings: Settings) -> None:
     # The table replaces sentences on stderr, so a script that collects stderr must go on getting those.
-    settings = evolve(settings, is_for_person=settings.is_for_person and sys.stderr.isatty())
+    settings = evolve(settings, is_on_screen=settings.is_on_screen and sys.stderr.isatty())
     printer = settings.printer("health")
     endpoints, incomplete = _endpoints(line, settings)
     with settings.client() as client:

@@ -40,7 +40,7 @@ def _export(line: Parsed, settings: Settings) -> None:
     asked = evolve(
         line, words=line.words or ("",), given=given, defaults={flag.name: flag.default for flag in GET_FLAGS}
     )
-    print_keys(asked, evolve(settings, format="jsonl", is_for_person=False), _counted)
+    print_keys(asked, evolve(settings, format="jsonl"), _counted)
 
 
 def _counted(pages: Iterator[RangeResponse]) -> Iterator[RangeResponse]:
