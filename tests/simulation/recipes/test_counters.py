@@ -11,7 +11,7 @@ from simulators.programs.exactly_once_sim import Report
 from tests.long_runs import long_run
 from tests.simulation.conftest import Reports
 
-SEEDS = range(2)
+SEEDS = range(3)
 MORE = long_run(range(1000, 1000 + COVERAGE_SEEDS))
 
 
