@@ -55,7 +55,8 @@ def test_a_long_incident_leaves_room_for_the_others_on_a_screen() -> None:
     lines = [text for text, _ in layout(view, 80, 200)]
     *shown, hint = lines[lines.index("Latest incidents") + 1 :]
     assert ([text.endswith("…") for text in shown], "coord explain" in hint) == ([False, True] * 2, True)
-    assert sum(text.endswith("end") for text, _ in layout(view, 80)) == 2
+    piped = [text for text, _ in layout(view, 80)]
+    assert (sum(text.endswith("end") for text in piped), hint in piped) == (2, False)
 
 
 def test_only_locks_with_waiters_are_shown_and_a_missing_part_says_why() -> None:
