@@ -142,7 +142,7 @@ class Flag:
 
     `read` converts the flag's text to its value, and raises `ValueError` if it cannot. `metavar` is the placeholder for
     the value in the help, and is empty for a flag that takes no value. `means` says what the value is, if the
-    metavar does not: see `completion/meanings.py`.
+    metavar does not: see `completion/argument_types.py`.
     """
 
     name: str

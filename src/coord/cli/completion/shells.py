@@ -11,8 +11,8 @@ from typing import Final, NoReturn
 
 from attrs import define
 
+from coord.cli.completion.candidates import Offer, offer
 from coord.cli.completion.names import names_in_cluster
-from coord.cli.completion.offers import Offer, offer
 from coord.cli.stdio import discard, show
 
 _REDIRECTION: Final = re.compile(r"\d*[<>&]*[<>][&|]?")

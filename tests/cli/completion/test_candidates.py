@@ -14,8 +14,8 @@ import coord
 from coord.cli import global_flags
 from coord.cli.command import Command
 from coord.cli.completion import names
-from coord.cli.completion.meanings import MEANINGS, forms_of, meaning_of_flag, word_of
-from coord.cli.completion.offers import offer
+from coord.cli.completion.argument_types import MEANINGS, forms_of, meaning_of_flag, word_of
+from coord.cli.completion.candidates import offer
 from coord.cli.completion.shells import answer
 from coord.client import op
 from tests.cli import runners

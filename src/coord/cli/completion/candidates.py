@@ -14,7 +14,7 @@ from attrs import evolve
 
 from coord.cli.command import Command, Group
 from coord.cli.command_table import root
-from coord.cli.completion.meanings import meaning_of_flag, meanings_after
+from coord.cli.completion.argument_types import meaning_of_flag, meanings_after
 from coord.cli.flags import HELP, Flag, Listed, Meaning, Parsed, list_value, parse, text_value
 from coord.cli.global_flags import GLOBAL_FLAGS
 from coord.command_base.errors import CommandError
