@@ -1,6 +1,6 @@
-"""Runs a program from a subfolder of `bench/` by its name: `python bench/run.py hung_leader [ARGUMENT…]`.
+"""Runs a benchmark by its name, for `make bench NAME=leaks ARGS=--help`.
 
-Python puts only a script's own folder on its path, so such a program would not find `harness/` and `loads/` by itself.
+Python puts only a script's own folder on its path, so one in a subfolder would not find `harness/` by itself.
 """
 
 from __future__ import annotations
@@ -9,15 +9,15 @@ import runpy
 import sys
 from pathlib import Path
 
-FOLDERS = ("failures", "features", "loads", "protocols", "security")
+FOLDERS = ("", "failures", "features", "loads", "protocols", "security")
 
 
 def main() -> None:
     programs = {
-        path.stem: f"{folder}.{path.stem}"
+        path.stem: f"{folder}.{path.stem}".lstrip(".")
         for folder in FOLDERS
-        for path in Path(__file__).with_name(folder).glob("*.py")
-        if '__name__ == "__main__"' in path.read_text(encoding="utf-8")
+        for path in (Path(__file__).parent / folder).glob("*.py")
+        if '__name__ == "__main__"' in path.read_text(encoding="utf-8") and path.stem != "run"
     }
     if len(sys.argv) < 2 or sys.argv[1] not in programs:
         sys.exit(f"usage: python bench/run.py NAME [ARGUMENT…]\nThe names are {', '.join(sorted(programs))}.")
