@@ -13,7 +13,7 @@ from typing import Any, Final, NamedTuple
 
 from attrs import evolve, frozen
 
-from coord.node.identity.hello_check import LocalView, Responder, boot_id_of, check_hello, recheck_hello
+from coord.node.identity.hello_check import AnsweringProcess, LocalView, boot_id_of, check_hello, recheck_hello
 from coord.protocol.entries import Member as Row
 from coord.protocol.peer.hello import Hello, Refusal, RefusalCode
 from coord.protocol.peer.release import OWN
@@ -252,7 +252,7 @@ def refusal_of(local: Member, sender: Member, before: Member | None, fault: Faul
     if before is None and fault is Fault.STALE_EVIDENCE:
         answer = check_hello(hello, now)
     else:
-        responder = None if before is None else Responder("", boot_id_of(hello), evidence)
+        responder = None if before is None else AnsweringProcess("", boot_id_of(hello), evidence)
         answer = recheck_hello(hello, _local_view(before or local, fault), now, responder)
     return answer.code if isinstance(answer, Refusal) else None
 

@@ -35,12 +35,12 @@ class LessorRig:
             fake_context(
                 raft=self, heartbeat_s=interval_s, machine=self.machine, clock=lambda: self.now, log=RecordingLog()
             ),
-            propose=self.propose,
             term=lambda: self.term,
             interval_s=interval_s,
             wall_clock=lambda: self.now,
             commits=self.commits,
         )
+        self.lessor.leadership.propose = self.propose
 
     def promote(self) -> None:
         self.lessor.promote()

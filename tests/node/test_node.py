@@ -7,7 +7,7 @@ import trio
 
 from coord.errors import ApiError, Compacted, OutcomeUnknown, ResourceExhausted
 from coord.node.node import Node
-from coord.node.writes.waiters import Load
+from coord.node.writes.waiters import ProposalTotals
 from coord.protocol.ops import Method, Op
 from coord.testing.sim.node import SimClient, SimHost, SimSettings
 from tests.node.conftest import play
@@ -316,7 +316,7 @@ def test_overload_is_refused_and_loses_nothing(monkeypatch: pytest.MonkeyPatch) 
         assert refused > 0
         assert refused + len(client.acknowledged) == 100
         await client.put(b"after", b"x")
-        assert node.waiters.placed_load == Load()
+        assert node.waiters.placed_load == ProposalTotals()
 
     monkeypatch.setattr("coord.node.writes.consensus.PROPOSAL_BYTES_PENDING_MAX", 20_000)
     play(scenario)

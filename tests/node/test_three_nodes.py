@@ -10,7 +10,7 @@ from coord.codec import encode
 from coord.errors import ApiError, OutcomeUnknown
 from coord.limits import ENTRY_BYTES_SHARED_MAX
 from coord.node.core.ports import Done, Job
-from coord.node.writes.waiters import Load
+from coord.node.writes.waiters import ProposalTotals
 from coord.protocol.entries import encode_entry
 from coord.protocol.ops import AlarmAction, EntryKind, Method, Notification, Op
 from coord.testing.sim.node import SimClient
@@ -75,7 +75,7 @@ def test_many_frames_of_a_follower_travel_together() -> None:
         assert len(client.acknowledged) == 300
         assert not follower.waiters.sent
         assert not follower.waiters.placed
-        assert follower.waiters.sent_load == follower.waiters.placed_load == Load()
+        assert follower.waiters.sent_load == follower.waiters.placed_load == ProposalTotals()
 
     play_on_cluster(scenario)
 

@@ -211,10 +211,10 @@ def _calls(world: World, caller: Host) -> Iterator[tuple[Member, Member]]:
             yield from ((row, empty) for row in rows(caller).values() if row.peer_urls == empty.peer_urls)
 
 
-def _view(world: World, leader: Host) -> conf_change.View:
+def _view(world: World, leader: Host) -> conf_change.LeaderView:
     active = frozenset((leader.id, *(host.id for host in world.hosts if are_linked(leader, host))))
     match = dict.fromkeys(leader.matched, len(leader.log))
-    return conf_change.View(applied(leader), active, match, len(leader.log), stuck=frozenset())
+    return conf_change.LeaderView(applied(leader), active, match, len(leader.log), stuck=frozenset())
 
 
 def _published(membership: Membership, hosts: tuple[Host, ...] | list[Host]) -> Membership:

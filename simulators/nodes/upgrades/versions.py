@@ -34,7 +34,7 @@ def invented_version() -> Iterator[None]:
 
 def propose_old_version(leader: Node, version: int) -> None:
     """Propose a version below `OLDEST_PEER`, as the logs of 1.0 and earlier releases have it."""
-    leader.upgrade.propose(encode_version(version, 0))
+    leader.leadership.propose(encode_version(version, 0))
 
 
 async def set_old_version(leader: Node, version: int) -> None:

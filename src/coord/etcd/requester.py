@@ -12,7 +12,7 @@ from coord.limits import FRAME_BYTES_MAX, KIB
 from coord.mvcc.auth.store import ANONYMOUS, Login
 from coord.node.core.ports import NodePort
 from coord.node.core.sink import ClientSink
-from coord.node.reads.views import SlicedSink, View
+from coord.node.reads.views import ReadView, SlicedSink
 from coord.observe.metrics import Metrics
 from coord.protocol.id_run import REPLY_RUN_HEAD, IdRun, Ids, each_reply
 from coord.protocol.ops import Method, Op
@@ -50,15 +50,15 @@ class OnLargeReply(ABC):
     __slots__ = ()
     is_streamed: ClassVar[bool] = False
     """True if the range is sent to the client in chunks, as for `RangeStream`. The node then always answers with a
-    `View`."""
+    `ReadView`."""
 
     @abstractmethod
     def __call__(self, revision: int, result: Any, error: ApiError | None) -> None:
         """Handle an ordinary decoded reply, or an error."""
 
     @abstractmethod
-    def accept_large(self, answer: View | bytes) -> bool:
-        """Accept a large reply, as a `View` of the store or still encoded. Return False to get it decoded as usual."""
+    def accept_large(self, answer: ReadView | bytes) -> bool:
+        """Accept a large reply, as a view of the store or still encoded. Return False to get it decoded as usual."""
 
 
 class Requester(ClientSink, SlicedSink):
@@ -151,11 +151,11 @@ class Requester(ClientSink, SlicedSink):
         on_reply = self._waiting.get(request_id)
         return isinstance(on_reply, OnLargeReply) and on_reply.is_streamed
 
-    def reply_from(self, request_id: int, view: View) -> None:
+    def reply_from(self, request_id: int, view: ReadView) -> None:
         if not self._offer_large(request_id, view):
             view.close()
 
-    def _offer_large(self, request_id: int, answer: View | bytes) -> bool:
+    def _offer_large(self, request_id: int, answer: ReadView | bytes) -> bool:
         on_reply = self._waiting.get(request_id)
         if self.is_gone or not isinstance(on_reply, OnLargeReply) or not on_reply.accept_large(answer):
             return False

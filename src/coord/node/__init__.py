@@ -5,13 +5,14 @@ Read `node.py` first, which lists the parts and starts their tasks. `turns.py` h
 the parts, and `compose.py` creates and connects them. Clients' requests enter through `service.py`, and other members'
 messages through `peer_handler.py`.
 
-A part that also has a Trio task, to wait for a timer or the network, is an actor. The five main actors are:
+A part does the work of requests in its turn, a plain method that the main loop calls. A part that also has a Trio task,
+to wait for a timer or the network, is an actor. No actor's task wakes for a put. The five main actors are:
 
-- The election (`election.py`) tracks this member's Raft role, and runs the leader's tasks while the member leads.
-- A replicator (`peers/replicator.py`) keeps the link to one other member up, and sends it entries and other messages.
-- The applier (`writes/applier.py`) applies committed entries to the state machine, and answers the waiting clients.
-- The lease reaper (`leases/lease_reaper.py`) runs on the leader, and expires the leases that nobody renews.
-- The watch broadcaster (`watches/watch_broadcaster.py`) owns all watches, and sends them their events.
+- The election (`election.py`). Its turn tracks this member's Raft role, and its task runs the leader's tasks.
+- A replicator (`peers/replicator.py`). Its task keeps the link to one member up, and the turn of `Peers` sends on it.
+- The applier (`writes/applier.py`). Its turn applies committed entries, and its task times flushes and compaction.
+- The lease reaper (`leases/lease_reaper.py`). Its task runs on the leader, and expires the leases that nobody renews.
+- The watch broadcaster (`watches/watch_broadcaster.py`). Its turn sends events, and its task looks after idle watches.
 """
 
 from coord.system.windows import refuse_windows

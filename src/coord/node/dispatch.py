@@ -38,7 +38,7 @@ from coord.node.peers.leader_proxy import LeaderProxy
 from coord.node.reads.long_reads import SMALL_RESULT_BYTES
 from coord.node.reads.reader import Reader
 from coord.node.reads.sorted_lists import sorted_list
-from coord.node.reads.views import SlicedSink, View
+from coord.node.reads.views import ReadView, SlicedSink
 from coord.node.snapshots.backups import BackupReport, Backups
 from coord.node.watches.watch_broadcaster import WatchBroadcaster
 from coord.node.watches.watcher import Watch, WatchFilter, WatchSet
@@ -242,7 +242,7 @@ class Dispatcher(Part):
         self._reply_from(sink, request_id, view)
         return None
 
-    def _reply_from(self, sink: SlicedSink, request_id: int, view: View) -> None:
+    def _reply_from(self, sink: SlicedSink, request_id: int, view: ReadView) -> None:
         began = self.clock()
         keys = [request.key for request, _ in view.ranges[:1]]
 

@@ -18,7 +18,7 @@ from coord.errors import DataDirError
 from coord.hosts.kubernetes.advice import _REMEDIES, Advice
 from coord.hosts.kubernetes.release import Release
 from coord.node.eligibility.refusals import Refusals
-from coord.node.identity.hello_check import Responder, check_hello
+from coord.node.identity.hello_check import AnsweringProcess, check_hello
 from coord.node.inspect.readiness_checks import _corrupt_remedy
 from coord.node.peers.clone_check import unheard_warning
 from coord.node.peers.replicator import HelloRefused
@@ -130,7 +130,9 @@ def test_both_pods_give_their_advice_for_a_refusal(changes: dict[str, Any], code
 
 @pytest.mark.parametrize(("boots_later", "code"), [(0, RefusalCode.COPIED), (1, RefusalCode.EARLIER_START)])
 def test_a_pod_on_a_copy_is_told_to_delete_its_volume(boots_later: int, code: RefusalCode) -> None:
-    refusal = check_hello(HELLO, LOCAL, Responder("http://n2:7380", (HELLO.incarnation, HELLO.boot + boots_later, 1)))
+    refusal = check_hello(
+        HELLO, LOCAL, AnsweringProcess("http://n2:7380", (HELLO.incarnation, HELLO.boot + boots_later, 1))
+    )
     assert isinstance(refusal, Refusal)
     assert refusal.code is code
     assert f"This process must not run: {EMPTY_NAMED}" in in_pod(refusal.text)
@@ -195,7 +197,11 @@ def stopped_member() -> str:
 
 def raised_alarm(*, agree: bool) -> str:
     logged = {}
-    check = SimpleNamespace(machine=SimpleNamespace(alarms=()), propose=bool, log=lambda _, **all_: logged.update(all_))
+    check = SimpleNamespace(
+        machine=SimpleNamespace(alarms=()),
+        leadership=SimpleNamespace(propose=bool),
+        log=lambda _, **all_: logged.update(all_),
+    )
     HashCheck._raise_alarm(check, 2, SimpleNamespace(agree=agree, index=7))
     return logged["reason"]
 

@@ -6,7 +6,7 @@ from attrs import define, field
 
 from coord.limits import RECENT_CLIENTS_KEPT
 from coord.mvcc.auth.store import Login
-from coord.node.clients.connected import PERIOD_S, RECENT_S, ClientGroup, Load
+from coord.node.clients.connected import PERIOD_S, RECENT_S, ClientGroup, ClientLoad
 from coord.node.core.activity import Activity
 from tests.server.fake_node import connected_clients
 
@@ -69,7 +69,10 @@ def test_the_busiest_include_short_connections_until_two_periods_are_over() -> N
         connected.remove(short)
     now[0] = PERIOD_S
     connected.tick(now[0], bool)
-    assert connected.busiest(3) == [Load("curl", "", "10.0.0.7", 10, 1000), Load("steady", "ann", "10.0.0.7", 2, 0)]
+    assert connected.busiest(3) == [
+        ClientLoad("curl", "", "10.0.0.7", 10, 1000),
+        ClientLoad("steady", "ann", "10.0.0.7", 2, 0),
+    ]
     now[0] = 2 * PERIOD_S
     connected.tick(now[0], bool)
     assert connected.busiest(3) == []

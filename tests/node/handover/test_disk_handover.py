@@ -41,10 +41,10 @@ class Rig:
             self.readiness,
             SimpleNamespace(ask=lambda login, method, arguments, done: self.asked.append(done)),
             SimpleNamespace(hand_over=self.hand_over),
-            self.append,
         )
         part = self.part
         part.raft = self.raft
+        part.leadership.propose = self.append
         part.member_id = 1
         part.clock = lambda: self.now
         part.options = SimpleNamespace(heartbeat_s=STEP_S, election_s=1.0)

@@ -39,12 +39,13 @@ class Rig:
             round_trips_s=lambda: {to: us / 1e6 for to, us in self.measured(1)},
             replicators={2: SimpleNamespace(boot=1)},
         )
-        election = SimpleNamespace(is_leading=True, hand_over=lambda to: True)
+        election = SimpleNamespace(hand_over=lambda to: True)
         part = self.part = LeaderPlacement(fake_context(), peers, self, election)
         part.raft = SimpleNamespace(
             configuration=voters(1, 2, 3), term=1, is_pinned=False, log=HEALTHY, match_of=lambda member: 9
         )
         part.member_id = 1
+        part.leadership.is_leading = True
         part.clock = lambda: self.now
         part.options = SimpleNamespace(heartbeat_s=0.1, election_s=1.0)
         part.schedule = SimpleNamespace(late_s=0.0)

@@ -8,8 +8,8 @@ import pytest
 from attrs import evolve
 
 from coord.node.identity.hello_check import (
+    AnsweringProcess,
     LocalView,
-    Responder,
     boot_id_of,
     bootstrap_id,
     check_hello,
@@ -239,7 +239,9 @@ def test_every_refusal_is_in_the_table() -> None:
 )
 def test_a_hello_that_may_be_late_is_not_called_a_copy(incarnation, boots_later, former, code) -> None:
     hello = evolve(HELLO, evidence=RollbackEvidence(is_rejoining=incarnation != HELLO.incarnation))
-    responder = Responder("http://n2:7380", (incarnation, HELLO.boot + boots_later, 1), RollbackEvidence(former=former))
+    responder = AnsweringProcess(
+        "http://n2:7380", (incarnation, HELLO.boot + boots_later, 1), RollbackEvidence(former=former)
+    )
     assert check_hello(hello, LOCAL, responder).code is code
 
 
@@ -352,7 +354,7 @@ def test_only_a_fresh_answer_proves_a_rollback(
     before: LocalView, answer: RollbackEvidence | None, code: RefusalCode | None
 ) -> None:
     hello = evolve(HELLO, last_index=90, evidence=RollbackEvidence(last=(3, 90)))
-    responder = None if answer is None else Responder("http://n2:7380", boot_id_of(hello), answer)
+    responder = None if answer is None else AnsweringProcess("http://n2:7380", boot_id_of(hello), answer)
     assert code_of(recheck_hello(refreshed(hello, responder), before, KNOWING, responder)) is code
 
 
@@ -365,7 +367,7 @@ def test_only_a_fresh_answer_proves_a_rollback(
 )
 def test_only_a_fresh_answer_proves_an_old_boot(boot_before: int, code: RefusalCode) -> None:
     before, now = (evolve(LOCAL, peers={N2: (HELLO.incarnation, boot, 7)}) for boot in (boot_before, HELLO.boot + 1))
-    responder = Responder("http://n2:7380", boot_id_of(HELLO))
+    responder = AnsweringProcess("http://n2:7380", boot_id_of(HELLO))
     assert code_of(recheck_hello(HELLO, before, now, responder)) is code
 
 
@@ -401,7 +403,7 @@ def test_when_rolled_back_members_count_they_are_accepted_but_their_clones_are_n
         HELLO, incarnation=112, last_index=9, evidence=RollbackEvidence(last=(3, 9), is_rejoining=True, former=(102,))
     )
     local = evolve(LOCAL, counts_rolled_back=True)
-    responder = Responder("http://n2:7380", boot_id_of(hello))
+    responder = AnsweringProcess("http://n2:7380", boot_id_of(hello))
     assert code_of(recheck_hello(hello, local, local, responder)) is None
     assert code_of(recheck_hello(hello, local, local, None)) is RefusalCode.NOT_READY
 
@@ -469,4 +471,4 @@ def test_a_probe_is_answered_for_a_clone_that_has_not_heard_of_the_cluster() -> 
 
 def test_a_copy_is_told_to_keep_its_data() -> None:
     """The process that answers at the member's address may be the one with the older data."""
-    assert "move its --data-dir aside and add it" in clone_error(N2, Responder("http://n2:7380", (102, 3, 33)))
+    assert "move its --data-dir aside and add it" in clone_error(N2, AnsweringProcess("http://n2:7380", (102, 3, 33)))

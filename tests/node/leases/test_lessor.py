@@ -72,14 +72,14 @@ def test_a_renewal_during_a_proposed_expiry_waits_and_fails() -> None:
         client = SimClient(node)
         lease = await grant(client, 2)
         proposed = trio.Event()
-        propose = node.leases.propose
+        propose = node.leadership.propose
 
         def record(entry: bytes) -> bool:
             if decode_entry(entry)[0] == EntryKind.EXPIRY:
                 proposed.set()
             return propose(entry)
 
-        node.leases.propose = record
+        node.leadership.propose = record
         await proposed.wait()
         assert node.machine.lease_ttl(lease) == 2
 

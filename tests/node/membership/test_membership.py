@@ -121,7 +121,7 @@ class Rig:
             member_id=N1, machine=self.machine, raft=self.raft, clock=lambda: self.now, log=self.log, wake=lambda: None
         )
         leases = SimpleNamespace(elected=bool, promote=bool, demote=bool)
-        self.election = Election(context, leases, None, bool, list, lambda: Duties(None, (), (), bool))
+        self.election = Election(context, leases, None, list, lambda: Duties(None, (), (), bool))
         self.membership = MembershipManager(
             context,
             self.election,

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from coord.node.reads.apply_lag import ApplyLag, Progress
+from coord.node.reads.apply_lag import ApplyLag, LogProgress
 
-STUCK = Progress(9, 0, 0, False)
+STUCK = LogProgress(9, 0, 0, False)
 
 
 def waiting_for(index: int) -> ApplyLag:
@@ -16,7 +16,7 @@ def waiting_for(index: int) -> ApplyLag:
     return lag
 
 
-def lags(lag: ApplyLag, progress: Progress, ticks: int) -> list[float]:
+def lags(lag: ApplyLag, progress: LogProgress, ticks: int) -> list[float]:
     found = []
     for _ in range(ticks):
         lag.tick(0.5, progress)
@@ -29,13 +29,15 @@ def lags(lag: ApplyLag, progress: Progress, ticks: int) -> list[float]:
     [
         pytest.param(STUCK, [0.5, 1, 1.5, 2], id="nothing"),
         pytest.param(STUCK._replace(is_leader=True), [0.5, 1, 1.5, 2], id="nothing on a leader"),
-        pytest.param(Progress(9, 1, 1, False), [0.5, 1, 1.5, 2], id="an entry"),
-        pytest.param(Progress(9, 1, 0, True), [0, 0, 0.5, 1], id="an entry on a leader"),
-        pytest.param(Progress(9, 0, 1, False), [0, 0, 0.5, 1], id="a slice"),
-        pytest.param(Progress(9, 9, 0, False), [0, 0, 0, 0], id="everything"),
+        pytest.param(LogProgress(9, 1, 1, False), [0.5, 1, 1.5, 2], id="an entry"),
+        pytest.param(LogProgress(9, 1, 0, True), [0, 0, 0.5, 1], id="an entry on a leader"),
+        pytest.param(LogProgress(9, 0, 1, False), [0, 0, 0.5, 1], id="a slice"),
+        pytest.param(LogProgress(9, 9, 0, False), [0, 0, 0, 0], id="everything"),
     ],
 )
-def test_only_the_work_of_a_leader_or_on_a_large_entry_excuses_a_pause(progress: Progress, wanted: list[float]) -> None:
+def test_only_the_work_of_a_leader_or_on_a_large_entry_excuses_a_pause(
+    progress: LogProgress, wanted: list[float]
+) -> None:
     assert lags(waiting_for(9), progress, 4) == wanted
 
 

@@ -8,7 +8,7 @@ import trio
 
 from coord.node.node import Node
 from coord.node.reads.long_reads import SMALL_RESULT_BYTES
-from coord.node.reads.views import SlicedSink, View
+from coord.node.reads.views import ReadView, SlicedSink
 from coord.protocol.ops import Method
 from coord.testing.sim.node import SimClient, SimHost
 from tests.node.conftest import play
@@ -41,13 +41,13 @@ def test_gets_of_a_large_value_are_answered_as_their_client_reads_and_small_ones
 
 
 def test_a_slow_etcd_client_gets_a_view_for_a_range_and_no_deadline_for_a_get() -> None:
-    views: list[View] = []
+    views: list[ReadView] = []
 
     class EtcdClient(SimClient, SlicedSink):
         def takes_view(self, request_id: int) -> bool:
             return True
 
-        def reply_from(self, request_id: int, view: View) -> None:
+        def reply_from(self, request_id: int, view: ReadView) -> None:
             views.append(view)
 
     async def scenario(host: SimHost, node: Node) -> None:

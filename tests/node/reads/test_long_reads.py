@@ -13,7 +13,7 @@ from coord.mvcc.auth.store import ANONYMOUS
 from coord.mvcc.slicing import Steps, run
 from coord.node.core.request import Request
 from coord.node.reads.sorted_lists import sorted_list
-from coord.node.reads.views import SlicedSink, View, Views
+from coord.node.reads.views import ReadView, SlicedSink, Views
 from coord.protocol.ranges import RangeRequest
 from tests.mvcc.rig import Rig as Machine
 from tests.node.fake_context import shares_of
@@ -72,7 +72,7 @@ def test_a_read_of_an_etcd_client_that_has_begun_has_no_deadline() -> None:
         def takes_view(self, request_id: int) -> bool:
             return True
 
-        def reply_from(self, request_id: int, view: View) -> None: ...
+        def reply_from(self, request_id: int, view: ReadView) -> None: ...
 
     def compare() -> Steps[bytes | None]:
         for _ in range(20):

@@ -8,7 +8,7 @@ import pytest
 from attrs import define, field
 
 from coord.node.core.states import State
-from coord.node.reads.apply_lag import Progress
+from coord.node.reads.apply_lag import LogProgress
 from coord.node.reads.readiness import Readiness
 from coord.observe.log import RecordingLog
 from coord.types import Role
@@ -22,7 +22,7 @@ class Rig:
     leader: int = 0
     linked: set[int] = field(factory=set)
     others: dict[int, str] = field(factory=lambda: {2: "n2", 3: "n3"})
-    progress: Progress = field(factory=lambda: Progress(0, 0, 0, False))
+    progress: LogProgress = field(factory=lambda: LogProgress(0, 0, 0, False))
     now: float = 50.0
     log: RecordingLog = field(factory=RecordingLog)
     reported: list[str] = field(factory=list)
@@ -159,16 +159,16 @@ def test_members_that_lack_committed_entries_wait_for_the_one_that_has_them() ->
 @pytest.mark.parametrize(
     ("progress", "cause"),
     [
-        pytest.param(lambda tick: Progress(10 * tick, max(0, 10 * tick - 50), 0, False), "", id="keeps up"),
-        pytest.param(lambda tick: Progress(10 * tick, 0, tick // 5, False), "", id="a large entry that spills"),
-        pytest.param(lambda tick: Progress(10 * tick, tick, 0, True), "", id="an overloaded leader"),
+        pytest.param(lambda tick: LogProgress(10 * tick, max(0, 10 * tick - 50), 0, False), "", id="keeps up"),
+        pytest.param(lambda tick: LogProgress(10 * tick, 0, tick // 5, False), "", id="a large entry that spills"),
+        pytest.param(lambda tick: LogProgress(10 * tick, tick, 0, True), "", id="an overloaded leader"),
         pytest.param(
-            lambda tick: Progress(10 * tick, tick, tick, False), "is applying entries too slowly", id="falls behind"
+            lambda tick: LogProgress(10 * tick, tick, tick, False), "is applying entries too slowly", id="falls behind"
         ),
-        pytest.param(lambda tick: Progress(10 * tick, 0, min(tick, 9), False), "too slowly", id="stuck in an entry"),
-        pytest.param(lambda tick: Progress(10 * tick, 1, 0, True), "too slowly", id="a stuck leader"),
+        pytest.param(lambda tick: LogProgress(10 * tick, 0, min(tick, 9), False), "too slowly", id="stuck in an entry"),
+        pytest.param(lambda tick: LogProgress(10 * tick, 1, 0, True), "too slowly", id="a stuck leader"),
         pytest.param(
-            lambda tick: Progress(0, 0, 0, False), "is waiting for the leader to send the rest", id="gets nothing"
+            lambda tick: LogProgress(0, 0, 0, False), "is waiting for the leader to send the rest", id="gets nothing"
         ),
     ],
 )
@@ -184,6 +184,6 @@ def test_a_confirmed_round_counts_only_if_it_is_applied_or_worked_on(progress, c
     assert cause in why.text if cause else why is None
     assert bool(rig.reported) == bool(cause) == ("node.service.suspended" in rig.log.names)
     assert len(rig.readiness._lag._unapplied) < 30
-    rig.progress = Progress(3000, 3000, 0, False)
+    rig.progress = LogProgress(3000, 3000, 0, False)
     rig.tick(0.1)
     assert rig.readiness.why_not_ready() is None

@@ -6,14 +6,14 @@ from types import SimpleNamespace
 
 import pytest
 
-from coord.node.reads.apply_lag import Progress
+from coord.node.reads.apply_lag import LogProgress
 from tests.node.reads.test_readiness import Rig
 
 NOT_CURRENT = "etcdserver: member is not current: "
 
 
 def ready(*, is_leader: bool = False) -> Rig:
-    rig = Rig(leader=1 if is_leader else 2, linked={2, 3}, progress=Progress(0, 0, 0, is_leader))
+    rig = Rig(leader=1 if is_leader else 2, linked={2, 3}, progress=LogProgress(0, 0, 0, is_leader))
     rig.readiness.caught_up()
     run(rig, 0.125, confirms=0)
     return rig
@@ -38,7 +38,7 @@ def break_disk(rig: Rig, fault: str = "") -> None:
 
 def test_a_member_that_does_not_apply_is_first_not_ready_and_then_suspended() -> None:
     rig = ready()
-    rig.progress = Progress(7, 3, 0, False)
+    rig.progress = LogProgress(7, 3, 0, False)
     run(rig, 1.125, confirms=9)
     assert rig.readiness.why_not_ready() is None
     run(rig, 0.125, confirms=9)

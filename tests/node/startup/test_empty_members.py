@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 from attrs import evolve
 
-from coord.node.membership.conf_change import View, replace
+from coord.node.membership.conf_change import LeaderView, replace
 from coord.node.startup.auto_rejoin import answer_as_empty, is_empty, is_published
 from coord.node.startup.bootstrap import hello_of
 from coord.node.startup.flags import Flags
@@ -26,7 +26,9 @@ FLAGS = Flags("n3", KNOWN.peer_urls, (), "token", tuple((row.name, row.peer_urls
 def replaced(
     known: Member = KNOWN, empty: Member = EMPTY, row: Member | None = None, active: tuple[int, ...] = (1, 2)
 ) -> Membership | None:
-    view = View(Membership((*ROWS[:2], row or known), removed=frozenset({8})), frozenset(active), {}, 10, frozenset())
+    view = LeaderView(
+        Membership((*ROWS[:2], row or known), removed=frozenset({8})), frozenset(active), {}, 10, frozenset()
+    )
     return replace(view, known, empty, iter((8, 3, 4)).__next__)
 
 

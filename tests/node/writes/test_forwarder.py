@@ -13,7 +13,7 @@ from coord.codec import decode
 from coord.node.core.outbox import Outbox
 from coord.node.core.slow_requests import SlowRequests
 from coord.node.writes.forwarder import Forwarder
-from coord.node.writes.waiters import Load, Waiter, Waiters
+from coord.node.writes.waiters import ProposalTotals, Waiter, Waiters
 from coord.protocol.entries import NOTHING, Frame, decode_entry
 from coord.protocol.ops import Op
 from coord.protocol.peer.messages import PeerMessage, Propose, Proposed
@@ -219,7 +219,7 @@ def test_an_entry_with_other_bytes_does_not_answer_the_proposal() -> None:
     assert rig.waiters.take_applied(3, b"other") is None
     assert all(answer.startswith("OutcomeUnknown") for answer in rig.answers.values())
     assert len(rig.answers) == 2
-    assert rig.waiters.placed_load == rig.waiters.sent_load == Load()
+    assert rig.waiters.placed_load == rig.waiters.sent_load == ProposalTotals()
 
 
 def test_entry_of_an_older_term_is_lost_when_a_newer_one_is_applied() -> None:
@@ -245,7 +245,7 @@ def test_a_frame_that_was_not_proposed_is_resent_first() -> None:
     # The empty message confirms that the refusal was received.
     assert rig.take_sent() == [(LEADER, []), (LEADER, [[1, 2, 3, 4]])]
     assert not rig.answers
-    assert rig.waiters.sent_load == Load(4, len(rig.data(1)))
+    assert rig.waiters.sent_load == ProposalTotals(4, len(rig.data(1)))
     assert rig.forwarder.bytes == len(rig.data(1))
 
 
@@ -412,7 +412,7 @@ def test_an_unanswered_write_has_an_unknown_outcome_at_its_deadline() -> None:
     rig.later(1.0)
     assert rig.answers[1].startswith("OutcomeUnknown: etcdserver: request timed out")
     assert not rig.waiters.sent
-    assert rig.waiters.sent_load == Load()
+    assert rig.waiters.sent_load == ProposalTotals()
     assert rig.waiters.failed == 1
 
 
@@ -425,7 +425,7 @@ def test_entry_is_waited_for_while_one_of_its_callers_waits() -> None:
     assert list(rig.waiters.sent) == [1]
     rig.later(10.0)
     assert list(rig.answers) == [1, 2]
-    assert rig.waiters.sent_load == Load()
+    assert rig.waiters.sent_load == ProposalTotals()
 
 
 def test_outstanding_bytes_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:

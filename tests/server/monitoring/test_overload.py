@@ -6,7 +6,7 @@ import json
 
 import pytest
 
-from coord.node.clients.connected import Load
+from coord.node.clients.connected import ClientLoad
 from coord.node.core.client_times import ClientTime
 from coord.observe.log import RecordingLog
 from coord.server.monitoring.overload import Overload, Totals
@@ -15,7 +15,7 @@ from coord.server.monitoring.overload import Overload, Totals
 @pytest.mark.parametrize(("requests", "events"), [(9000, ["node.load.high", "log.condition.ended"]), (5, [])])
 def test_a_loop_that_clients_keep_busy_is_logged_at_the_start_and_the_end(requests: int, events: list[str]) -> None:
     log = RecordingLog()
-    overload = Overload(lambda count: [Load("import.py", "", "10.0.0.7", requests, 100)], log)
+    overload = Overload(lambda count: [ClientLoad("import.py", "", "10.0.0.7", requests, 100)], log)
     for now, busy_s in enumerate((0, 0.1, 1.1, 2.1, 2.8, 2.9, 3.0)):
         overload.check(Totals(now, busy_s, busy_s, 0), [])
     log.end_conditions()
@@ -38,7 +38,7 @@ def test_a_loop_that_clients_keep_busy_is_logged_at_the_start_and_the_end(reques
 )
 def test_few_costly_requests_name_their_client(totals: Totals, spent_s: float, is_named: bool) -> None:
     log = RecordingLog()
-    overload = Overload(lambda count: [Load("victim", "", "10.0.0.8", 50, 100)], log)
+    overload = Overload(lambda count: [ClientLoad("victim", "", "10.0.0.8", 50, 100)], log)
     overload.check(Totals(0, 0, 0, 0), [])
     victim = ClientTime("victim", None, "10.0.0.8:1", "put", b"jobs/", 0.01)
     overload.check(totals, [victim, ClientTime("dashboard", "ops", "10.0.0.7:1", "range", b"pods/", spent_s)])
@@ -48,7 +48,7 @@ def test_few_costly_requests_name_their_client(totals: Totals, spent_s: float, i
 
 def test_a_client_that_becomes_costly_during_an_overload_gets_a_line_and_only_one() -> None:
     log = RecordingLog()
-    overload = Overload(lambda count: [Load("victim", "", "10.0.0.8", 900, 100)], log)
+    overload = Overload(lambda count: [ClientLoad("victim", "", "10.0.0.8", 900, 100)], log)
     for now in range(10):
         costly = ClientTime("dashboard", None, f"10.0.0.7:{now}", "range", b"pods/", 0.8)
         overload.check(Totals(now, now, now, 0), [costly] * (now > 3))

@@ -1,6 +1,6 @@
 """Encodes a large response chunk by chunk, from the store or from the node's encoded reply.
 
-The store is read through a `View`, which holds the request's ranges and the revision at which each is read. As
+The store is read through a `ReadView`, which holds the request's ranges and the revision at which each is read. As
 everywhere in the gateway, a message is the sequence of its field values. Here the values are produced lazily as they
 are written, so neither the decoded key-value pairs nor the response need to be in memory as a whole.
 """
@@ -23,7 +23,7 @@ from coord.limits import RANGE_SLICE_BYTES, RANGE_SLICE_KEYS
 from coord.mvcc.index.key_index import KeyStates
 from coord.mvcc.reads.ranges import Batch, is_in_key_order
 from coord.mvcc.writes.txn import Plan
-from coord.node.reads.views import View
+from coord.node.reads.views import ReadView
 from coord.protocol.ops import Op
 from coord.protocol.ranges import RangeRequest
 
@@ -173,7 +173,7 @@ _RESPONSE_OPS: Final = (Op.RANGE, Op.PUT, Op.DELETE_RANGE, Op.TXN)
 # ---- from a view
 
 
-def values_of_view(view: View, *, is_measured: bool) -> Values:
+def values_of_view(view: ReadView, *, is_measured: bool) -> Values:
     """Return the lazy field values of the `RangeResponse` or `TxnResponse` for a read view.
 
     `is_measured` means that the response is encoded once to learn its size before it is sent, as gRPC requires.
@@ -199,7 +199,7 @@ def values_of_view(view: View, *, is_measured: bool) -> Values:
     return _range_of(view, *next(ranges), is_measured) if view.plan is None else txn(view.plan)
 
 
-def _range_of(view: View, request: RangeRequest, revision: int, is_measured: bool) -> Values:
+def _range_of(view: ReadView, request: RangeRequest, revision: int, is_measured: bool) -> Values:
     ending: list[Any] = []
 
     def batches(asked: RangeRequest) -> Iterator[Batch]:
@@ -331,7 +331,7 @@ RESULTS: Final[Mapping[str, Callable[[_ReplyReader], Values]]] = {
     "LeaseLeasesResponse": _ReplyReader.leases,
 }
 """For each etcd response type that can be large, the method that decodes its fields from the node's encoded reply.
-`RangeResponse` is not listed, because a large range is read directly from the store, through a `View`."""
+`RangeResponse` is not listed, because a large range is read directly from the store, through a `ReadView`."""
 
 
 def values_of_reply(name: str, reply: bytes) -> tuple[int, Callable[[], Values]]:

@@ -15,7 +15,7 @@ from coord.etcd.services.handler import Connection, StreamHandler
 from coord.etcd.services.large_response import LargeResponse
 from coord.etcd.status import OK, status_of
 from coord.mvcc.reads.ranges import is_in_key_order
-from coord.node.reads.views import View
+from coord.node.reads.views import ReadView
 from coord.protocol.ops import Method
 from coord.protocol.ranges import parse_range
 
@@ -55,8 +55,8 @@ class RangeStream(StreamHandler, OnLargeReply):
         assert error is not None, "a streamed range is answered by a view"
         self.connection.finish(self.stream, *status_of(error))
 
-    def accept_large(self, answer: View | bytes) -> bool:
-        assert isinstance(answer, View)
+    def accept_large(self, answer: ReadView | bytes) -> bool:
+        assert isinstance(answer, ReadView)
         if self._is_ended:
             answer.close()
         else:
@@ -95,7 +95,7 @@ class _Chunks(LargeResponse):
         connection.finish(self.stream, OK, "")
 
 
-def _messages(encoding: Encoding, view: View) -> Iterator[bytes | None]:
+def _messages(encoding: Encoding, view: ReadView) -> Iterator[bytes | None]:
     """Yield the encoded `RangeStreamResponse` messages. Yield None where the caller should let other tasks run."""
     slices = view.slices(*view.ranges[0])
     # Hold back each chunk until the next one exists, because the last chunk must also carry the header, `more` and

@@ -16,7 +16,10 @@ _STALL_S = 0.05
 
 @define(eq=False, repr=False)
 class LeaseReaper(Part):
-    """Decides when leases expire. The lessor has their deadlines."""
+    """Decides when leases expire. The lessor has their deadlines.
+
+    The task does all the work, because no request waits for the reaper. So this actor has no turn.
+    """
 
     lessor: Lessor
     after_read_index: Callable[[Callable[[], None], float], None]

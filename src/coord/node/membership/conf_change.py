@@ -69,7 +69,7 @@ def _not_enough_started() -> ApiError:
 
 
 @frozen
-class View:
+class LeaderView:
     """The cluster as its leader sees it.
 
     `active` holds the leader and the members heard from within an election timeout. `match` is each follower's Raft
@@ -106,7 +106,9 @@ def voters_of(membership: Membership) -> list[Member]:
     return [member for member in membership.members if not member.is_learner and member.id not in membership.removed]
 
 
-def add(view: View, peer_urls: Sequence[Any], is_learner: bool, new_id: Callable[[], int]) -> tuple[Membership, Member]:
+def add(
+    view: LeaderView, peer_urls: Sequence[Any], is_learner: bool, new_id: Callable[[], int]
+) -> tuple[Membership, Member]:
     """Return the membership with a new member added, and that member. It always starts as a learner.
 
     A voter without any data could hold up every commit, so a member that is meant to vote is promoted automatically
@@ -130,7 +132,7 @@ def add(view: View, peer_urls: Sequence[Any], is_learner: bool, new_id: Callable
     return evolve(membership, members=(*membership.members, member)), member
 
 
-def remove(view: View, ids: Sequence[int]) -> Membership:
+def remove(view: LeaderView, ids: Sequence[int]) -> Membership:
     """Return the membership without these members. It is a joint one if more than one voter leaves (thesis §4.3)."""
     membership = view.membership
     leaving = {view.get(member_id).id for member_id in ids}
@@ -162,7 +164,7 @@ def leave_joint(membership: Membership) -> Membership:
     return evolve(membership, members=staying, outgoing=frozenset())
 
 
-def update(view: View, member_id: int, peer_urls: Sequence[Any]) -> Membership:
+def update(view: LeaderView, member_id: int, peer_urls: Sequence[Any]) -> Membership:
     """Return the membership with a member's peer URLs replaced by `peer_urls`."""
     member = view.get(member_id)
     urls, given = _checked_urls(peer_urls)
@@ -188,7 +190,7 @@ def move(membership: Membership, moves: Mapping[int, Move]) -> Membership | None
     return None
 
 
-def promote(view: View, member_id: int) -> Membership:
+def promote(view: LeaderView, member_id: int) -> Membership:
     """Return the membership in which a learner has become a voter."""
     member = view.get(member_id)
     if not member.is_learner:
@@ -201,7 +203,7 @@ def promote(view: View, member_id: int) -> Membership:
     return _replaced(view.membership, evolve(member, is_learner=False, becomes_voter=False))
 
 
-def register_key(view: View, member_id: int, key: bytes) -> Membership:
+def register_key(view: LeaderView, member_id: int, key: bytes) -> Membership:
     """Return the membership with `key` registered as a member's host key.
 
     S52: once the member has joined, its key is never replaced.
@@ -230,7 +232,7 @@ def require_keys(membership: Membership) -> Membership:
     return evolve(membership, requires_keys=True)
 
 
-def next_voter(view: View) -> Membership | None:
+def next_voter(view: LeaderView) -> Membership | None:
     """Return the membership after promoting one caught-up learner that was added as a voter, or None if none is."""
     for member in view.membership.members:
         is_close = view.last_index - view.match.get(member.id, 0) <= LEARNER_LAG_ENTRIES_MAX
@@ -272,7 +274,7 @@ def readmit(membership: Membership, rejoining: Mapping[int, tuple[int, int]]) ->
     return None
 
 
-def replace(view: View, known: Member, empty: Member, new_id: Callable[[], int]) -> Membership | None:
+def replace(view: LeaderView, known: Member, empty: Member, new_id: Callable[[], int]) -> Membership | None:
     """Return the membership that admits an empty node found at a member's peer URL, or None if it cannot (S1).
 
     `known` is the member's row as it was before the node was dialed, and `empty` is the node's description of itself.

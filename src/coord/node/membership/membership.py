@@ -20,7 +20,7 @@ from coord.node.core.context import Part
 from coord.node.core.listing import Listing
 from coord.node.election import Election
 from coord.node.membership import conf_change
-from coord.node.membership.conf_change import Introduced, Move, View
+from coord.node.membership.conf_change import Introduced, LeaderView, Move
 from coord.protocol.entries import Member, Membership, encode_members
 from coord.protocol.ops import Method
 from coord.protocol.requests import check_request
@@ -323,7 +323,7 @@ class MembershipManager(Part):
         elif self._propose(changed, done, answer):
             self._queue.popleft()
 
-    def _changed(self, view: View, method: int, arguments: list[Any]) -> tuple[Membership, Callable[[], Any]]:
+    def _changed(self, view: LeaderView, method: int, arguments: list[Any]) -> tuple[Membership, Callable[[], Any]]:
         """Return the membership after a requested change, and a function that builds the client's response.
 
         That function is called once the change is applied.
@@ -344,7 +344,7 @@ class MembershipManager(Part):
             return conf_change.require_keys(view.membership), lambda: None
         return conf_change.promote(view, arguments[0]), self._members
 
-    def _move_leader(self, view: View, to: int, done: Done) -> None:
+    def _move_leader(self, view: LeaderView, to: int, done: Done) -> None:
         if to == self.member_id:
             self.raft.pin()
             done(to)
@@ -409,11 +409,11 @@ class MembershipManager(Part):
         """Return the Raft match index of each follower that this leader has heard from recently."""
         return {member: match for member, (match, is_active, _) in self.raft.progress().items() if is_active}
 
-    def _view(self, membership: Membership) -> View:
+    def _view(self, membership: Membership) -> LeaderView:
         match = self._match()
         active = frozenset((self.member_id, *match))
         stuck = self._stuck.find(match, self.clock())
-        return View(membership, active, match, self.raft.log.last_index, stuck)
+        return LeaderView(membership, active, match, self.raft.log.last_index, stuck)
 
     def _members(self) -> list[Any]:
         members = sorted(self.machine.members.items())

@@ -84,7 +84,10 @@ class Failures:
 
 @define(eq=False)
 class Replicator:
-    """The link to one member, and the messages for it."""
+    """The link to one member, and the messages for it.
+
+    The task only dials, and waits for the link to end. The messages are sent by `Peers.turn`, for all replicators.
+    """
 
     member: int
     urls: tuple[str, ...]

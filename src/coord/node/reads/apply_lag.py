@@ -8,7 +8,7 @@ from typing import NamedTuple
 from attrs import define, field
 
 
-class Progress(NamedTuple):
+class LogProgress(NamedTuple):
     """A member's progress through the log. `slices` increases with each applied slice of a large entry."""
 
     committed: int
@@ -29,7 +29,7 @@ class ApplyLag:
     pause_s_max: float
     lag_s_max: float
     confirmed_index: int = 0
-    progress: Progress = field(factory=lambda: Progress(0, 0, 0, False))
+    progress: LogProgress = field(factory=lambda: LogProgress(0, 0, 0, False))
     _counted_s: float = 0.0
     _excused_s: float = 0.0
     _unapplied: deque[tuple[int, float]] = field(factory=deque)
@@ -40,7 +40,7 @@ class ApplyLag:
         """How long the oldest unapplied confirmed index had been waiting at the last tick, or 0 if there is none."""
         return self._counted_s - self._unapplied[0][1] if self._unapplied else 0.0
 
-    def tick(self, passed_s: float, progress: Progress) -> None:
+    def tick(self, passed_s: float, progress: LogProgress) -> None:
         """Update the lag, given the time since the last tick and the member's current progress."""
         before, self.progress, unapplied = self.progress, progress, self._unapplied
         if progress.applied != before.applied:

@@ -22,7 +22,7 @@ from coord.protocol.ranges import RangeRequest
 
 
 @define(eq=False)
-class View:
+class ReadView:
     """The ranges of one request, each with the revision that it reads. The view's owner must `close` it.
 
     For a transaction, `plan` says where each range belongs in the response. It is None for a plain range request.
@@ -67,7 +67,7 @@ class View:
 
 
 class SlicedSink(ABC):
-    """A client connection that can send a reply of any size, by reading it from a `View` in slices."""
+    """A client connection that can send a reply of any size, by reading it from a `ReadView` in slices."""
 
     __slots__ = ()
 
@@ -80,7 +80,7 @@ class SlicedSink(ABC):
         return False
 
     @abstractmethod
-    def reply_from(self, request_id: int, view: View) -> None:
+    def reply_from(self, request_id: int, view: ReadView) -> None:
         """Send the reply to a request from `view`, and close the view afterwards."""
 
     @abstractmethod
@@ -95,18 +95,18 @@ class Views:
     machine: StateMachine
     clock: Callable[[], float]
     shares: Shares
-    open_views: set[View] = field(factory=set)
+    open_views: set[ReadView] = field(factory=set)
     _held_revision: int = 0
     _held_until: float = 0.0
 
     def open(
         self, revision: int, requests: Sequence[RangeRequest], plan: Plan | None = None, size_bytes: int = 0
-    ) -> View:
+    ) -> ReadView:
         """Return a view of the state at `revision`. Raises `compacted` and `future_revision`."""
         machine = self.machine
         reader = RangeReader(machine.index, machine.backend.read_many, lambda: machine.compact_revision)
         ranges = [(request, reader.pin(request, revision)) for request in requests]
-        view = View(self, revision, ranges, plan, size_bytes, min((at for _, at in ranges), default=revision))
+        view = ReadView(self, revision, ranges, plan, size_bytes, min((at for _, at in ranges), default=revision))
         self.open_views.add(view)
         return view
 
@@ -128,7 +128,7 @@ class Views:
         """End all views, because a snapshot replaces the state."""
         self._fail(list(self.open_views), Unavailable("coord: this member is installing a snapshot: try again"))
 
-    def _fail(self, views: Sequence[View], error: ApiError) -> None:
+    def _fail(self, views: Sequence[ReadView], error: ApiError) -> None:
         for view in views:
             view.error = error
             view.close()

@@ -31,7 +31,7 @@ class ProgressRequest:
 
 
 @define
-class Progress:
+class ProgressNotifier:
     """Sends progress notifications, and answers clients' progress requests.
 
     `watch_sets` has the broadcaster's watches by connection. `interval_s` is etcd's `--watch-progress-notify-interval`.

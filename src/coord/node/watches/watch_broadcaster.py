@@ -36,7 +36,7 @@ from coord.node.core.ports import Sink
 from coord.node.core.sink import ClientSink
 from coord.node.core.slow_requests import client_of
 from coord.node.watches.delivery import Delivery
-from coord.node.watches.progress import Progress, ProgressRequest
+from coord.node.watches.progress import ProgressNotifier, ProgressRequest
 from coord.node.watches.revision_scan import WHOLE, Span, find_spans
 from coord.node.watches.synced import SyncedWatchers
 from coord.node.watches.unsynced import UnsyncedWatchers
@@ -49,7 +49,10 @@ _DENIAL_WORK = 10
 
 @define(eq=False, repr=False)
 class WatchBroadcaster(Part):
-    """Owns all watches."""
+    """Owns all watches.
+
+    The turn sends all events. The task only makes turns happen by the clock, for slow clients and for idle watches.
+    """
 
     watch_count: int = 0
     by_user: Counter[str] = field(factory=Counter)
@@ -59,7 +62,7 @@ class WatchBroadcaster(Part):
     """True while a snapshot replaces the state. Nothing may read it then."""
     delivery: Delivery = field(init=False)
     unsynced: UnsyncedWatchers = field(init=False)
-    progress: Progress = field(init=False)
+    progress: ProgressNotifier = field(init=False)
     synced: SyncedWatchers = field(factory=SyncedWatchers)
     _watch_sets: dict[Sink, WatchSet] = field(factory=dict)
     _next_ids: dict[Sink, int] = field(factory=dict)
@@ -86,7 +89,7 @@ class WatchBroadcaster(Part):
         self.unsynced = UnsyncedWatchers(
             self.machine, self.delivery, self.clock, self.wake, self._make_synced, self._end
         )
-        self.progress = Progress(
+        self.progress = ProgressNotifier(
             self._watch_sets, self.unsynced, self.delivery, self.clock, self.options.progress_interval_s
         )
 

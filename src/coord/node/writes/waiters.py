@@ -121,7 +121,7 @@ class Proposal:
 
 
 @define
-class Load:
+class ProposalTotals:
     """The total size of a set of pending log entries, in bytes and in frames (clients' batches of writes)."""
 
     frames: int = 0
@@ -185,8 +185,8 @@ class Waiters:
     slow: SlowRequests
     placed: dict[int, Proposal] = field(factory=dict)
     sent: dict[int, Proposal] = field(factory=dict)
-    placed_load: Load = field(factory=Load)
-    sent_load: Load = field(factory=Load)
+    placed_load: ProposalTotals = field(factory=ProposalTotals)
+    sent_load: ProposalTotals = field(factory=ProposalTotals)
     abandoned: Abandoned = field(factory=Abandoned)
     applying: Proposal | None = None
     """The proposal that is being applied. Its outcome is certain, so its clients get it even after their deadline."""

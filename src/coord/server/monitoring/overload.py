@@ -10,7 +10,7 @@ from typing import Final, NamedTuple
 
 from attrs import define
 
-from coord.node.clients.connected import Load
+from coord.node.clients.connected import ClientLoad
 from coord.node.core.client_times import ClientTime
 from coord.node.core.ports import Log
 
@@ -58,7 +58,7 @@ class Overload:
     The log collapses repeats that name the same client into one ongoing condition.
     """
 
-    busiest: Callable[[int], Sequence[Load]]
+    busiest: Callable[[int], Sequence[ClientLoad]]
     log: Log
     _last: Totals | None = None
 
