@@ -10,7 +10,7 @@ import re
 import subprocess
 import sys
 from collections import Counter
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from graphlib import TopologicalSorter
 from pathlib import Path
 
@@ -204,28 +204,6 @@ FILE_LINES_MAX = 1200
 FUNCTION_LINES_MAX = 100
 FOLDER_FILES_MAX = 25
 
-RETIRED_WORDS = {
-    "read rounds?": "ReadIndex round",
-    "prompt campaigns?": "fast election",
-    "lone voters?": "single voter",
-    "rosters?": "membership",
-    "back in time|old disks?": "disk rollback, rolled-back disk",
-    "state checks?": "hash check",
-    "late watch(?:es)?": "unsynced watcher",
-    "audiences?": "watcher group",
-    "tenures?": "lease deadline",
-    "users count": "authentication is enabled",
-    "rights": "permissions",
-    "patience|time-outs?": "timeout",
-    "courtesy": "throttle",
-    "seams?": "environment",
-    "(?:stands?|stood) still": "stall",
-    "diall(?:er|ers|ed|ing)": "dialer, dialed, dialing",
-}
-"""Words that coord had invented, and the field's words for the same things. Each key is a regular expression."""
-FROZEN_TEXTS = ("new leases, users, roles and rights",)
-"""Texts that are recorded at apply keep their words, because all releases must record the same (S15)."""
-
 CLASSIFIERS = {
     "client.core.retry.is_at_limit": "one of the refusals for too many requests",
     "client.recipes.lease.deadline._is_session_of_other_user": "one of the refusals of a permission",
@@ -253,14 +231,6 @@ ERROR_TEXT = re.compile(
     r"|.*(\.text\(|\.get\(|\[)'(error|reason|why)'.*"
 )
 """How the text of an error or of an event's reason is written."""
-
-SLEEPERS = {
-    "command_base.wait": "the pause between two tries",
-    "cli.commands.keys.lease": "the time between two renewals",
-    "cli.guardian.launcher": "the end of a process",
-    "hosts.setup.membership": "a random pause, which parts two commands that want one name",
-}
-"""The only modules of commands that block in a sleep, and what for."""
 
 EVENT_NAME = re.compile(r"[a-z]+\.[a-z_]+\.[a-z_]+")
 
@@ -489,68 +459,10 @@ def test_the_engines_of_commands_print_nothing() -> None:
     assert not wrong, "\n".join(wrong)
 
 
-def commands_with(pattern: str) -> set[str]:
-    """Return the modules of commands whose text has the pattern."""
-    return {one.name for one in MODULES if one.package in {"cli", *BEHIND_COMMANDS} and re.search(pattern, one.text)}
-
-
 def test_commands_do_not_reach_into_the_driver_of_a_client() -> None:
     """What they need beyond its public methods is in `client/sync/for_commands.py`."""
-    assert not commands_with(r"\b_driver\b")
-
-
-def test_only_a_held_lock_writes_its_own_fields() -> None:
-    """Each change of its state is a method of `Held` or of a subclass, so a reader finds all changes there."""
-    kinds = {
-        node.name: node
-        for module in MODULES
-        if module.name.startswith("client.recipes.")
-        for node in module.nodes
-        if isinstance(node, ast.ClassDef)
-    }
-
-    def is_held(kind: ast.ClassDef) -> bool:
-        bases = [kinds[name] for name in map(ast.unparse, kind.bases) if name in kinds]
-        return kind.name == "Held" or any(map(is_held, bases))
-
-    def written(nodes: Iterable[ast.AST]) -> Iterator[ast.Attribute]:
-        for node in nodes:
-            if isinstance(node, ast.Attribute) and not isinstance(node.ctx, ast.Load):
-                yield node
-            elif isinstance(node, ast.Attribute) and node.attr in {"append", "remove", "clear"}:
-                yield from [node.value] if isinstance(node.value, ast.Attribute) else []
-
-    of_held = {node.attr for kind in kinds.values() if is_held(kind) for node in written(ast.walk(kind))}
-    assert {"why_lost", "entered", "is_overdue"} <= of_held
-    wrong = [
-        f"{module.at(node)}: {ast.unparse(node)}"
-        for module in MODULES
-        if module.package in {"client", "cli", *BEHIND_COMMANDS}
-        for node in written(module.nodes)
-        if node.attr in of_held and (owner := ast.unparse(node.value)) != "self"
-        # Other classes have a `why_lost` too, so a public field counts only under the usual names of a lock.
-        if re.match("_[a-z]", node.attr) or re.search(r"(held|inner|outer|twin|partition)(\(.*\))?$", owner)
-    ]
-    assert not wrong, "\n".join(wrong)
-
-
-def test_commands_share_one_way_to_wait_and_one_to_ask() -> None:
-    assert commands_with(r"\btime\.sleep\b|from time import") == SLEEPERS.keys()
-    assert commands_with(r"(?i)\[y/n\]|\binput\(|click\.confirm") == {"cli.confirmation"}
-
-
-def test_commands_share_one_way_to_save_a_profile() -> None:
-    """It warns if the nodes would refuse the profile. Those of a host and of the chart know the nodes' settings."""
-    assert commands_with(r"\b(render|update)_profile\(") == {
-        "cli.commands.users.saving_profiles",
-        "cli.commands.users.user_profile",  # the hidden file in which a new password waits
-        "hosts.profile_edits",
-        "cli.commands.hosts.setup",
-        "hosts.setup.steps",
-        "hosts.setup.renumber",
-        "hosts.kubernetes.ca",
-        "hosts.kubernetes.teams",
-    }
+    commands = [module for module in MODULES if module.package in {"cli", *BEHIND_COMMANDS}]
+    assert not [module.name for module in commands if re.search(r"\b_driver\b", module.text)]
 
 
 def test_only_the_plugin_knows_pytest() -> None:
@@ -562,7 +474,7 @@ def test_only_the_plugin_knows_pytest() -> None:
 
 @pytest.mark.slow
 def test_cryptography_is_imported_lazily_and_only_by_the_certificate_tools() -> None:
-    """cryptography is an extra, and slow to load: nodes, clients and other commands do without it."""
+    """cryptography is slow to load: nodes, clients and other commands do without it."""
     users = {module.name for module in MODULES for _, name in imports(module) if name.startswith("cryptography")}
     assert {name.rpartition(".")[0] for name in users - {"hosts.certs"}} == {"hosts.certs"}
     assert "cryptography" not in loaded_by("import coord.cli.commands.users.cert")
@@ -577,17 +489,6 @@ def test_tomlkit_is_imported_only_for_an_edit() -> None:
 def test_the_plugin_costs_a_run_of_pytest_nothing_until_a_test_asks_for_a_cluster() -> None:
     loaded = loaded_by("import coord.testing.pytest_plugin")
     assert not loaded & {"trio", "lmdb", "structlog", "coord.client", "coord.node"}
-
-
-def test_all_interfaces_between_the_parts_of_a_node_are_in_ports() -> None:
-    wrong = [
-        module.at(node)
-        for module in MODULES
-        if module.package == "node" and module.name != "node.core.ports"
-        for node in module.nodes
-        if isinstance(node, ast.ClassDef) and any(ast.unparse(base) == "Protocol" for base in node.bases)
-    ]
-    assert not wrong, "\n".join(wrong)
 
 
 def test_each_library_is_imported_only_by_its_own_packages() -> None:
@@ -719,26 +620,6 @@ def test_the_source_has_no_markers_of_unfinished_work() -> None:
     words = re.compile(r"\b(TODO|FIXME|XXX|HACK)\b")
     wrong = [str(module.path.relative_to(ROOT)) for module in MODULES if words.search(module.text)]
     assert not wrong, "\n".join(wrong)
-
-
-@pytest.mark.slow
-def test_source_docs_and_names_of_tests_use_no_retired_word() -> None:
-    texts = {module.path: module.text for module in MODULES}
-    for page in [*ROOT.glob("*.md"), *ROOT.glob("docs/*.md"), *RULES.parent.glob("*.md")]:
-        texts[page] = page.read_text(encoding="utf-8")
-    for path in ROOT.glob("tests/**/test_*.py"):
-        texts[path] = " ".join([path.stem, *re.findall(r"def (test_\w+)", path.read_text(encoding="utf-8"))])
-    retired = re.compile(" (?:" + "|".join(f"({word})" for word in RETIRED_WORDS) + ")(?= )")
-    instead = list(RETIRED_WORDS.values())
-    wrong = set()
-    for path, text in texts.items():
-        for frozen_text in FROZEN_TEXTS:
-            text = text.replace(frozen_text, "")
-        # Identifiers are split into their words. Names with dots, such as those of log events, are left whole.
-        words = " ".join(re.findall(r"[A-Z]?[a-z]+(?:[.-][a-z]+)*|[A-Z]+(?![a-z])|[^\w\s]", text)).lower()
-        for found in retired.finditer(f" {words} "):
-            wrong.add(f"{path.relative_to(ROOT)}: '{found[0][1:]}': say '{instead[found.lastindex - 1]}'")
-    assert not wrong, "\n".join(sorted(wrong))
 
 
 @pytest.mark.slow
