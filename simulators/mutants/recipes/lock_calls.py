@@ -10,6 +10,7 @@ from simulators.mutants.hunt import Mutant, Patch, SeedResult
 
 _LOCKS: Final = "coord.client.recipes."
 _ACQUISITION: Final = _LOCKS + "lock.acquisition"
+_POOL: Final = _LOCKS + "lock.pool"
 _REENTRY: Final = _LOCKS + "lock.reentry"
 _RUNNER: Final = "coord.client.recipes.runner"
 _REAL_NODES: Final = "real nodes"
@@ -90,13 +91,13 @@ MUTANTS: Final = (
     _mutant(
         "close a client without telling its holders",
         "S24",
-        Patch(_ACQUISITION, "session.give_up(CLIENT_CLOSED)", "self.keepalive.discard(session)"),
+        Patch(_POOL, "session.give_up(CLIENT_CLOSED)", "self.keepalive.discard(session)"),
         "a holder does not know",
     ),
     _mutant(
         "leave the locks of a closed client to their leases",
         "S26",
-        Patch(_ACQUISITION, "nursery.start_soon(session.revoke, session.lease)", "pass"),
+        Patch(_POOL, "nursery.start_soon(session.revoke, session.lease)", "pass"),
         "keeps the next one waiting",
     ),
     _mutant(

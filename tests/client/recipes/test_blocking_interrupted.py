@@ -184,7 +184,7 @@ def test_interrupting_a_lock_of_the_client_leaves_it_free(use) -> None:
             if not interrupter.where:
                 break
             wait_until(lambda: not node.keys_below(b"a/"))
-            wait_until(lambda: not pool_in(client).blocks)
+            wait_until(lambda: not pool_in(client).sharers)
         assert at > 50
 
 

@@ -10,7 +10,6 @@ from contextlib import nullcontext
 
 import pytest
 
-from coord.client.recipes.lock import acquisition
 from coord.errors import ClientClosed, FenceLost, LockLost, LockTimeout, LockUnreachable
 from tests.client.recipes.blocking_rig import a_client, pool_in, served, wait_until
 
@@ -41,7 +40,7 @@ def test_threads_take_turns(listener, client):
         list(pool.map(add, [lock for some in locks for lock in some]))
     assert client.get("n").value == b"+" * 18
     assert tokens == sorted(set(tokens))
-    assert not pool_in(client).blocks
+    assert not pool_in(client).sharers
     assert len(listener.node.leases_left) == 1
     client.close()
     assert not listener.node.leases_left
@@ -51,7 +50,7 @@ def test_threads_take_turns(listener, client):
 
 @pytest.mark.parametrize("make", [lambda client: client.read_lock("a"), lambda client: client.semaphore("a", 3)])
 def test_sharers_hold_together_and_their_sessions_end(listener, client, make, monkeypatch):
-    monkeypatch.setattr(acquisition, "IDLE_CHECK_S", 0.1)
+    monkeypatch.setattr("coord.client.recipes.lock.pool.IDLE_CHECK_S", 0.1)
     shared = make(client)
     together = threading.Barrier(3)
 
@@ -183,7 +182,7 @@ def test_at_the_limit_of_leases_a_reader_gets_the_session_of_another(listener, c
             wait_until(lambda: listener.node.grants > 1)
         assert second.result().key == first.key
         second.result().release()
-    assert not pool_in(client).blocks
+    assert not pool_in(client).sharers
 
 
 @pytest.mark.slow
@@ -213,7 +212,7 @@ def test_a_wait_for_a_permit_in_this_client_ends(client):
 
 
 def test_the_first_session_stays_while_it_is_unused(client, monkeypatch):
-    monkeypatch.setattr(acquisition, "IDLE_CHECK_S", 0.02)
+    monkeypatch.setattr("coord.client.recipes.lock.pool.IDLE_CHECK_S", 0.02)
     with client.lock("a") as lock:
         pass
     time.sleep(0.2)

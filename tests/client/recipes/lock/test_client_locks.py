@@ -74,7 +74,7 @@ async def test_sharers_hold_together_and_their_sessions_end(node, client, other,
     assert len(node.leases_left) == leases
     await trio.sleep(2 * IDLE_CHECK_S)
     assert len(node.leases_left) == len(client._sessions._sessions) == 1
-    assert not client._sessions.blocks
+    assert not client._sessions.sharers
 
 
 @with_two_clients
@@ -112,7 +112,7 @@ async def test_wait_covers_the_turn_and_all_names(node, client, other):
         with trio.move_on_after(1):
             await hold(client.lock("a", "b"), 0)
         assert node.keys_below(b"") == [blocker.key]
-    assert not client._sessions.blocks
+    assert not client._sessions.sharers
     reservations = client._sessions.session(10, 0).session.keys.reservations
     assert not reservations
     assert not reservations._by_task
@@ -126,7 +126,7 @@ async def test_a_wait_for_a_permit_in_this_client_ends(node, client, other):
         for wait in (0, 1):
             with pytest.raises(LockTimeout, match="another task or thread of this process"):
                 await hold(client.semaphore("a", 1, wait=wait), 0)
-    assert not client._sessions.blocks
+    assert not client._sessions.sharers
 
 
 @with_two_clients
@@ -233,7 +233,7 @@ async def test_at_the_limit_of_leases_sharers_take_turns_for_the_open_sessions(n
         for _ in range(10):
             nursery.start_soon(hold, KINDS[kind](client), 0.7)
     assert trio.current_time() - began == pytest.approx(5 * 0.7, abs=0.1)
-    assert not client._sessions.blocks
+    assert not client._sessions.sharers
 
 
 @with_two_clients

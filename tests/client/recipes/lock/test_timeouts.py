@@ -7,6 +7,7 @@ import trio
 
 import coord
 from coord import ConnectionFailed, LockTaken, LockTimeout, LockUnreachable
+from coord.client.recipes.lock.timeouts import is_taken
 from simulators.nodes.scenarios.safety import play
 from tests.client.recipes.async_rig import ONE, run_scenario
 from tests.client.recipes.lock.test_client_locks import hold
@@ -429,3 +430,23 @@ def test_a_loss_cancels_an_inner_block_that_is_shielded_from_the_outer():
         assert caught[0] < 1
 
     run_scenario(scenario, 2)
+
+
+@pytest.mark.parametrize(
+    ("facts", "round_trip_s", "expected"),
+    [
+        ("has_seen_rival", 0.001, True),
+        ("has_seen_rival suspects_outage", 0.001, True),
+        ("has_waited has_answered", 0.001, True),
+        ("has_waited has_answered suspects_outage", 0.001, False),
+        ("has_answered", 0.001, False),
+        ("has_waited", 0.14, False),
+        ("has_waited", 0.16, True),
+        ("has_waited suspects_outage", 0.16, False),
+        ("", 0.16, False),
+    ],
+)
+def test_a_lock_is_taken_if_a_rival_was_seen_or_a_responsive_cluster_made_it_wait(facts, round_trip_s, expected):
+    given = {name: name in facts for name in ("has_seen_rival", "has_waited", "has_answered", "suspects_outage")}
+
+    assert is_taken(**given, round_trip_s=round_trip_s) is expected

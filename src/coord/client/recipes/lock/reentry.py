@@ -90,7 +90,7 @@ def _covers(held: HeldOnLoop, template: Contender) -> bool:
 
 
 def reenter(
-    outer: HeldOnLoop, kind: Callable[[LeaseHolder, Sequence[Contender]], HeldOnLoop], terms: Terms
+    outer: HeldOnLoop, make_held: Callable[[LeaseHolder, Sequence[Contender]], HeldOnLoop], terms: Terms
 ) -> HeldOnLoop:
     """Return the lock object for a nested, reentrant block, which shares the keys of the lock `outer`.
 
@@ -98,6 +98,6 @@ def reenter(
     """
     outer.check()
     names = set(map(_name_of, terms.templates))
-    inner = kind(outer.session, [one for one in outer.contenders if _name_of(one) in names])
+    inner = make_held(outer.session, [one for one in outer.contenders if _name_of(one) in names])
     inner.mark_reentered(outer)
     return inner

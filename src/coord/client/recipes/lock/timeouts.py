@@ -2,7 +2,7 @@
 
 A wait for a lock, a leadership or a job must end on time in an outage, which leaves no room for a last try such as a
 queue makes (`runner.py`). But a limit that cut off the first try would make a free lock look like an outage. So
-`WaitLimit` lets that try finish for as long as the cluster keeps answering.
+`WaitLimit` lets that try finish for as long as the cluster keeps answering. `is_taken` then chooses the error.
 """
 
 from __future__ import annotations
@@ -98,6 +98,21 @@ class OwnerQuestion:
         """
         await self._has_ended.wait()
         return self._owner
+
+
+def is_taken(
+    *, has_seen_rival: bool, has_waited: bool, has_answered: bool, suspects_outage: bool, round_trip_s: float = 0.0
+) -> bool:
+    """Return whether a wait that has timed out ends with `LockTaken`. Otherwise it ends with `LockUnreachable`.
+
+    A rival that was seen at the end of the wait settles it. Without one, the lock counts as taken only if the caller
+    `has_waited` for others earlier, and the cluster is responsive. `has_answered` says that the cluster has confirmed
+    the last request in time, such as the delete of the waiter's key. With `round_trip_s`, its silence is excused if it
+    is so far away that no confirmation could be expected within `WITHDRAW_S`.
+    """
+    is_too_far_to_confirm = 2 * round_trip_s > WITHDRAW_S
+    is_responsive = (has_answered or is_too_far_to_confirm) and not suspects_outage
+    return has_seen_rival or (has_waited and is_responsive)
 
 
 _BY_OUTAGE: Final[dict[type, type[LockUnreachable]]] = {

@@ -20,9 +20,9 @@ from coord.client.default_fence import in_these_blocks
 from coord.client.log import LOG
 from coord.client.recipes.bridge import run_to_end, settle
 from coord.client.recipes.jobs.run import BlockingRun
-from coord.client.recipes.lock.acquisition import pool_of
 from coord.client.recipes.lock.held import Held, HeldByThread
 from coord.client.recipes.lock.lock import BlockingOwned, Owned
+from coord.client.recipes.lock.pool import pool_of
 from coord.client.recipes.partitions import BlockingPartition
 from coord.client.recipes.queue.claim import ATTEMPTS, RETRY_DELAYS_S
 from coord.client.recipes.queue.item import BlockingItem
