@@ -65,20 +65,22 @@ def test_pages_skip_other_keys_and_damaged_records(page: Page, client: coord.Blo
     expect(page.get_by_role("link", name="Next page")).to_have_count(0)
 
 
-@pytest.mark.parametrize("is_adopted", [False, True])
-def test_old_ids_are_items_only_without_the_note(page: Page, client: coord.BlockingClient, is_adopted: bool) -> None:
-    name = f"old-ids-{is_adopted}"
+@pytest.mark.parametrize("origin", ["own", "adopted", "put-back"])
+def test_old_ids_are_items_only_if_adopted_or_put_back(page: Page, client: coord.BlockingClient, origin: str) -> None:
+    name, is_item = f"old-ids-{origin}", origin != "own"
     client.queue(name).put(b"", id="new")
+    client.put(aside := f"{name}/set-aside/2027011000000001", b"")
+    client.txn(then=[coord.op.delete(aside)] + [coord.op.put(f"{name}/2027011000000001")] * (origin == "put-back"))
     for value in (b"1", b"2"):
         client.put(f"{name}/2027011000000001", value)
-    if is_adopted:
+    if origin == "adopted":
         client.put(f"{name}~coord-queue", b"")
     show(page, f"#/locks?prefix={name}&queue={name}")
-    expect(column(page, "Id")).to_have_text(["2027011000000001"] * is_adopted + ["new"])
-    expect(column(page, "Waiting", "Queues")).to_have_text([str(1 + is_adopted)])
+    expect(column(page, "Id")).to_have_text(["2027011000000001"] * is_item + ["new"])
+    expect(column(page, "Waiting", "Queues")).to_have_text([str(1 + is_item)])
     show(page, f"#/keys?key={name}/2027011000000001")
-    expect(page.get_by_role("button", name="Revert to this")).to_have_count(int(not is_adopted))
-    expect(page.get_by_text("belongs to the queue")).to_have_count(int(is_adopted))
+    expect(page.get_by_role("button", name="Revert to this")).to_have_count(int(not is_item))
+    expect(page.get_by_text("belongs to the queue")).to_have_count(int(is_item))
 
 
 def test_a_restricted_user_sees_only_its_items(

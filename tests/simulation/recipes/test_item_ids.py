@@ -422,6 +422,35 @@ async def test_an_old_id_that_is_held_or_set_aside_stays_an_item(client, session
     assert [await client.queue(name).get() for name in ("q", "q/set-aside")] == [b"a", b"b"]
 
 
+@pytest.mark.parametrize("others", [0, 40])
+def test_all_readers_take_what_2_0_has_put_back_for_an_item(monkeypatch, others):
+    @on_a_node
+    async def scenario(client):
+        async def seen():
+            spared = await run(client._driver, catalog.read_with_notes())
+            listed = [item.id for item in await queue.items() if item.value]
+            return (await queue.counts()).waiting - others, listed, [one for one in ids if spared.owner_of(b"q/" + one)]
+
+        queue = client.queue("q")
+        await first_use(client)
+        ids = _, own, gone = [str(int(OLD) + number).encode() for number in range(3)]
+        await client.put_many({b"q/set-aside/" + one: b"item" for one in ids})
+        await put_back_as_2_0(client, gone.decode())
+        assert await queue.get() == b"item"
+        await put_back_as_2_0(client, OLD)
+        await client.put(b"q/" + own, b"mine")
+        await client.delete(b"q/set-aside/" + own)
+        for _ in range(others):
+            await queue.put(b"")
+        assert await seen() == (1, [OLD], [OLD.encode(), gone])
+
+        await client.compact(await client.put("other", b""), physical=True)
+        assert await seen() == (0, [], [])
+        assert not await queue.remove(OLD)
+
+    scenario(monkeypatch)
+
+
 @on_a_node
 async def test_a_note_changes_which_keys_are_spared_but_not_since_when(client):
     declared = await client.put("q~coord-queue", b"")

@@ -24,7 +24,7 @@ from coord.client.requests import RangeOptions, Request
 from coord.client.responses import RangeResponse
 from coord.client.steps import Steps, ask_once, call
 from coord.client.txn import Compare, create_revision, mod_revision
-from coord.client.work_keys.old_ids import OldIds, find_old_ids
+from coord.client.work_keys.old_ids import OldIds, find_old_ids, find_put_back
 from coord.errors import (
     ConnectionFailed,
     DeadlineExceeded,
@@ -60,6 +60,8 @@ class Entry:
     kind: str
     has_old_ids: bool = field(default=True, eq=False)
     """False for a queue whose marker has the note that keys with old ids are not its items."""
+    put_back: frozenset[bytes] = field(default=frozenset(), eq=False)
+    """The keys that are or were items in spite of that note, because release 2.0 has put them back."""
 
     @property
     def prefix(self) -> bytes:
@@ -69,7 +71,9 @@ class Entry:
     def has(self, key: bytes) -> bool:
         """Return whether `key`, which must start with this entry's prefix, belongs to this queue or job."""
         end = key[len(self.name) + 1 :]
-        return self.kind == JOB or (_QUEUE_KEY.match(end) is not None and (self.has_old_ids or not is_old_id(end)))
+        if self.kind == JOB or key in self.put_back:
+            return True
+        return _QUEUE_KEY.match(end) is not None and (self.has_old_ids or not is_old_id(end))
 
 
 @frozen
@@ -158,9 +162,10 @@ def read_with_notes(declared_until: int | None = None) -> Steps[Catalog]:
     # The listing has neither values nor create revisions, and a note may be written long after its marker.
     kvs = yield from together({key: _marker(key, ask_once) for key, entry, _ in found if entry.kind == QUEUE})
     noted = {entry for key, entry, _ in found if (kv := kvs.get(key)) and kv.value == NO_OLD_IDS}
+    put_back = yield from together({entry: find_put_back(entry.prefix) for entry in sorted(noted)})
     return Catalog(
         {
-            key: evolve(entry, has_old_ids=entry not in noted)
+            key: evolve(entry, has_old_ids=entry not in noted, put_back=put_back.get(entry, frozenset()))
             for key, entry, at in found
             if declared_until is None or (kv.create_revision if (kv := kvs.get(key)) else at) <= declared_until
         }

@@ -10,13 +10,15 @@ from contextlib import suppress
 from enum import Enum, auto
 from typing import Any, Final
 
-from attrs import define
+from attrs import define, evolve, field
 
 from coord.client import op, requests
+from coord.client.admin.writes import Query, newest_writes
 from coord.client.requests import Request
 from coord.client.responses import ranges_of
 from coord.client.steps import Steps, ask_once
 from coord.errors import Compacted, PermissionDenied
+from coord.limits import PAST_PAGE_ITEMS
 from coord.protocol.queues.layout import (
     DELAYED,
     END,
@@ -100,22 +102,60 @@ def _of_waiting(starts: dict[bytes, bytes]) -> dict[bytes, bytes]:
     return {place: start for place, start in starts.items() if not place}
 
 
+def find_put_back(prefix: bytes) -> Steps[frozenset[bytes]]:
+    """Return the keys with old ids under which release 2.0 has put items back, even those that have gone since."""
+    found = set()
+    for key, revision in (yield from _left_set_aside(prefix, FIRST, DELAYED)):
+        with suppress(Compacted, PermissionDenied):
+            then = yield from ask_once(requests.range_(key, {"revision": revision, "keys_only": True}, 0))
+            found |= {key for kv in then.kvs if kv.create_revision == revision}
+    return frozenset(found)
+
+
+def _left_set_aside(prefix: bytes, start: bytes, end: bytes) -> Steps[set[tuple[bytes, int]]]:
+    """Find the old ids in a range that were deleted from the set-aside items, as far as the history goes.
+
+    Return the key and the create revision that each has if it was put back.
+    """
+    aside = prefix + SET_ASIDE
+    query = Query(aside + start, aside + end, keys_max=PAST_PAGE_ITEMS)
+    found: set[tuple[bytes, int]] = set()
+    with suppress(PermissionDenied):
+        while True:
+            page = yield from newest_writes(query)
+            for write in page.writes:
+                ids = [one.key[len(aside) :] for one in write.keys if one.after is None]
+                found |= {(prefix + one, write.revision) for one in ids if is_old_id(one)}
+            if not page.older:
+                break
+            query = evolve(query, until=page.older)
+    return found
+
+
 @define(eq=False)
 class ItemRule:
     """Decides which keys directly below a queue's name are items, for those who count or list them."""
 
     prefix: bytes
     _takes_old_ids: bool | None = None
+    _put_back: set[tuple[bytes, int]] = field(factory=set)
 
     def learn(self, kvs: Iterable[KeyValue]) -> Steps[None]:
-        """Prepare `is_item` for `kvs`. Only a key with an old id makes this read the queue's markers."""
-        if self._takes_old_ids is None and any(is_old_id(kv.key[len(self.prefix) :]) and not kv.lease for kv in kvs):
+        """Prepare `is_item` for `kvs`. Only a key with an old id makes this read anything."""
+        old_ids = [end for kv in kvs if is_old_id(end := kv.key[len(self.prefix) :]) and not kv.lease]
+        if old_ids and self._takes_old_ids is None:
             values = []
             for key in markers_of(self.prefix):
                 with suppress(PermissionDenied):
                     values += [kv.value for kv in (yield from ask_once(requests.range_(key, {}, 0))).kvs]
             self._takes_old_ids = takes_old_ids(self.prefix, values)
+        if old_ids and not self._takes_old_ids:
+            self._put_back |= yield from _left_set_aside(self.prefix, min(old_ids), max(old_ids) + b"\0")
 
     def is_item(self, kv: KeyValue) -> bool:
         """Return whether a key that was given to `learn` is an item."""
-        return is_item(kv, self.prefix) and (bool(self._takes_old_ids) or not is_old_id(kv.key[len(self.prefix) :]))
+        return is_item(kv, self.prefix) and (
+            bool(self._takes_old_ids)
+            or not is_old_id(kv.key[len(self.prefix) :])
+            or (kv.key, kv.create_revision) in self._put_back
+        )

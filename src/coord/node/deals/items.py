@@ -34,7 +34,7 @@ class Items:
         item_id = key[len(self.prefix) :]
         if self._takes_old_ids or not is_old_id(item_id):
             return is_id(item_id)
-        # Release 2.0 keeps an old id when it puts an item back. Until a compaction, the revision shows that move.
+        # Release 2.0 may have put the item back. `client/work_keys/old_ids.py` must decide as this does.
         index = self.machine.index
         aside = index.latest(self.prefix + SET_ASIDE + item_id)
         state = index.state(key)

@@ -7,7 +7,9 @@ A delayed item stays among the waiting ones, under an id that begins with `ffff`
 can therefore skip all delayed items at no cost.
 
 Releases up to 0.4 chose random ids, which a program's own keys can look like. Such an *old id* directly below the
-queue's name is an item only while the queue's marker lacks the note `NO_OLD_IDS`.
+queue's name is an item only while the queue's marker lacks the note `NO_OLD_IDS`, or if release 2.0 has put it back,
+which keeps the id. Then `name/set-aside/ID` was deleted at the key's create revision. That shows only until the
+revision is compacted, and nothing else sets the item apart from a program's key.
 
 An item's *first id* stays in its record when its key changes. The text that a program gives as `id=` is the item's
 *name*. Two keys link names and first ids. Workers of 2.0 leave those behind, so a name is taken only if its item

@@ -1,7 +1,7 @@
 // Finds the queues and jobs that the user may see, by their marker keys. client/work_keys/catalog.py defines those keys.
 
 import { bytes } from "../coord.js";
-import { keyList } from "./methods.js";
+import { deletes, keyList } from "./methods.js";
 import { session } from "./session.js";
 
 const MARKER = "~coord-", INDEX = "once/";
@@ -70,7 +70,8 @@ export async function ownerOf(key) {
   for (const { index } of text.matchAll(/\//g)) {
     const name = text.slice(0, index), rest = text.slice(index + 1);
     const notes = QUEUE_KEY.test(rest) ? await notesOf(name) : [];
-    if (notes.length && !(isOldId(rest) && notes.includes(NO_OLD_IDS))) return { kind: "queue", name };
+    const isNoted = isOldId(rest) && notes.includes(NO_OLD_IDS);
+    if (notes.length && (!isNoted || (await wasPutBack(name, rest)))) return { kind: "queue", name };
     if (rest.startsWith("once/") && (await isJob(name))) return { kind: "job", name };
   }
   // A marker, or an entry in the index of jobs, belongs to what it declares.
@@ -80,12 +81,35 @@ export async function ownerOf(key) {
 }
 
 /** Releases up to 0.4 chose random ids, which a program's own keys can look like. See protocol/queues/layout.py. */
-export function isOldId(id) {
+function isOldId(id) {
   return /^(?!ffff)[0-9a-f]{16}(?<!c0d)$/.test(id);
 }
 
-/** Resolves to whether the keys with old ids directly below a queue's name are its items. */
-export async function takesOldIds(name) {
+/** Resolves to a function that tells whether one of these keys directly below a queue's name has an item's id. */
+export async function idRule(name, kvs) {
+  const ids = kvs.map(({ id }) => id).filter(isOldId).sort();
+  if (!ids.length || (await takesOldIds(name))) return () => true;
+  const left = await leftSetAside(name, ids[0], ids.at(-1));
+  return ({ id, createRevision }) => !isOldId(id) || left.some((one) => one.id === id && one.revision === createRevision);
+}
+
+/** Resolves to whether release 2.0 has put an item back under this old id, even if the item has gone since. */
+async function wasPutBack(name, id) {
+  for (const { revision } of await leftSetAside(name, id, id)) {
+    const then = await session.client.get(keyOf(`${name}/${id}`), { revision }).catch(unlessDenied);
+    if (then?.createRevision === revision) return true;
+  }
+  return false;
+}
+
+async function leftSetAside(name, firstId, lastId) {
+  const aside = `${name}/set-aside/`;
+  const found = await deletes(keyOf(aside + firstId), keyOf(`${aside}${lastId}\0`)).catch(unlessDenied);
+  return (found ?? []).map(({ key, revision }) => ({ id: nameOf(key).slice(aside.length), revision }));
+}
+
+/** Resolves to whether all keys with old ids directly below a queue's name are its items. */
+async function takesOldIds(name) {
   const notes = await notesOf(name);
   return name.endsWith("/set-aside") || (notes.length > 0 && !notes.includes(NO_OLD_IDS));
 }

@@ -1,6 +1,6 @@
 // The card that lists the items of one queue. client/recipes/queue/listing.py and inspect.py read them in the same way.
 
-import { isOldId, keyOf, nameOf, readEach, takesOldIds, unlessDenied } from "../page/catalog.js";
+import { idRule, keyOf, nameOf, readEach, unlessDenied } from "../page/catalog.js";
 import { h } from "../page/dom.js";
 import { hex, lenient, number, printable, size } from "../page/format.js";
 import { live } from "../page/live.js";
@@ -44,16 +44,17 @@ async function load(name, places, from) {
 
 /** Resolves to the keys of one page of items, and to where the next page begins. Both ends lack the queue's prefix. */
 async function findItems({ name, revision }, places, from) {
-  const hasOldIds = await takesOldIds(name), items = [];
+  const items = [];
   const first = places.findIndex(([folder, low, high]) => folder + low <= from && from < folder + high);
   let reads = 0;
   for (const [place, [folder, low, high, records]] of places.entries()) {
     if (place < first) continue;
-    const prefix = `${name}/${folder}`, isItem = (kv) => hasItemShape(kv) && (folder || hasOldIds || !isOldId(kv.id));
+    const prefix = `${name}/${folder}`;
     for (let start = place === first ? from.slice(folder.length) : low; start < high; ) {
       if (reads++ === READS_MAX) return { items, next: folder + start };
       const [{ pairs, count }] = await firstKeys([[keyOf(prefix + start), keyOf(prefix + high), KEYS_PER_READ, BY_NAME]], revision);
       const seen = pairs.map((kv) => ({ ...kv, id: nameOf(kv.key).slice(prefix.length), folder, records }));
+      const hasId = await idRule(name, folder ? [] : seen), isItem = (kv) => hasItemShape(kv) && hasId(kv);
       items.push(...seen.filter(isItem));
       if (items.length > PAGE_ITEMS) return { items: items.slice(0, PAGE_ITEMS), next: folder + items[PAGE_ITEMS].id };
       start = count > seen.length ? (afterOwnKeys(seen, isItem, high) ?? gapFor(seen.at(-1).id)[1]) : high;

@@ -1,7 +1,7 @@
 // The card with the item counts of each queue. protocol/queues/layout.py defines the keys of a queue, and
 // queue_counts.py counts them in the same way.
 
-import { isOldId, keyOf, nameOf, queues, readEach, takesOldIds } from "../page/catalog.js";
+import { idRule, keyOf, nameOf, queues, readEach } from "../page/catalog.js";
 import { h } from "../page/dom.js";
 import { hex, number, printable, seconds } from "../page/format.js";
 import { live } from "../page/live.js";
@@ -54,12 +54,12 @@ async function countsOf(name) {
 async function waitingOf(name, read, nowMs) {
   const withIds = ({ pairs }) => pairs.map((kv) => ({ ...kv, id: nameOf(kv.key).slice(name.length + 1) }));
   const runEnd = timedId(nowMs + CLOCK_AHEAD_MS);
-  let intervals = [["0", runEnd], [runEnd, "ffff"]], hasOldIds;
-  const isItem = (kv) => hasItemShape(kv) && (hasOldIds || !isOldId(kv.id));
+  let intervals = [["0", runEnd], [runEnd, "ffff"]];
   for (let reads = 1; ; reads++) {
     const pages = await firstKeys([...intervals.map((one) => read(...one)), ...intervals.map((one) => read(...one, FIRST_KEYS, BY_NAME))]);
     const oldest = pages.splice(0, intervals.length);
-    if ([...pages, ...oldest].flatMap(withIds).some(({ id }) => isOldId(id))) hasOldIds ??= await takesOldIds(name);
+    const hasId = await idRule(name, [...pages, ...oldest].flatMap(withIds));
+    const isItem = (kv) => hasItemShape(kv) && hasId(kv);
     const seen = pages.map(withIds).map((first, place) => (first.every(isItem) ? [...first, ...withIds(oldest[place])] : first));
     intervals = intervals.flatMap(([start, end], place) => {
       const after = pages[place].count > FIRST_KEYS && afterOwnKeys(seen[place], isItem, end);
