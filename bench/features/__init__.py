@@ -1,4 +1,4 @@
-"""Benchmarks of single features: backups, the archive, watchers, rate limits and the web page.
+"""Benchmarks of single features: backups, watchers, rate limits and the web page.
 
 Each file is a program for `bench/run.py`.
 """

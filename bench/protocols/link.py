@@ -3,7 +3,7 @@
     python bench/run.py link
 
 `echo` sends one frame and waits until it comes back. `stream` sends batches. The last rows are only the protocol
-libraries, which were compared to choose one.
+of `websockets`, without a socket.
 """
 
 from __future__ import annotations
@@ -16,8 +16,6 @@ from collections.abc import Callable
 import trio
 from websockets.frames import Frame, Opcode
 from websockets.protocol import Protocol, Side
-from wsproto.connection import Connection, ConnectionType
-from wsproto.events import BytesMessage
 
 from coord.transport.link import Link, LinkClosed
 from coord.transport.websocket.link import WebSocketLink
@@ -86,7 +84,7 @@ def measure(name: str, size: int, count: int, run: Callable[[], object]) -> None
     print(f"{name:24} {size:6} B {count / took:10.0f} frames/s {cpu / count * 1e6:8.1f} us CPU a frame")
 
 
-def machines(size: int, count: int) -> None:
+def library(size: int, count: int) -> None:
     data = os.urandom(size)
     masked = Frame(Opcode.BINARY, data).serialize(mask=True)
 
@@ -98,15 +96,7 @@ def machines(size: int, count: int) -> None:
             machine.send_binary(data)
             machine.data_to_send()
 
-    def wsproto() -> None:
-        machine = Connection(ConnectionType.SERVER)
-        for _ in range(count):
-            machine.receive_data(masked)
-            list(machine.events())
-            machine.send(BytesMessage(data))
-
     measure("websockets, receive+send", size, count, websockets)
-    measure("wsproto, receive+send", size, count, wsproto)
 
 
 def main() -> None:
@@ -115,7 +105,7 @@ def main() -> None:
         measure("echo (2 frames each way)", size, 2 * count, lambda: trio.run(echo, size, count))  # noqa: B023
         measure("stream", size, count, lambda: trio.run(stream, size, count))  # noqa: B023
     for size in SIZES:
-        machines(size, 1000)
+        library(size, 1000)
 
 
 if __name__ == "__main__":

@@ -93,9 +93,11 @@ def copies(stage: Stage, n: int) -> None:
         target = stage.node()
         stage.time("import of new keys", command(target, "import", lines))
         target.stop()
-    if stage.wants("export --etcd") or stage.wants("import of etcd's file"):
+    if any(map(stage.wants, ("export --etcd", "restore of etcd's file", "import of etcd's file"))):
         with stage.timed("export --etcd"):
             stage.run(command(node, "export", "--etcd", for_etcd))
+        restore = offline("snapshot", "restore", for_etcd, "--data-dir", stage.directory / "restored")
+        stage.time("restore of etcd's file", restore)
         target = stage.node()
         stage.time("import of etcd's file", command(target, "import", for_etcd))
         target.stop()

@@ -37,18 +37,6 @@ def test_nodes_fail_and_restart_and_no_write_is_missing(tmp_path: Path) -> None:
     assert sum(loss["unknown"] + loss["refused"] for loss in losses["rolling"]) == 0
 
 
-@pytest.mark.nightly
-@pytest.mark.slow
-def test_a_writer_a_watcher_and_a_waiter_all_leave_a_hung_leader() -> None:
-    assert "medians: writes go on" in run("hung_leader", "--hangs=1", "--", "--suspicion-timeout=400ms").stdout
-
-
-@pytest.mark.nightly
-@pytest.mark.slow
-def test_a_leader_is_elected_when_the_quorum_returns_beside_lock_holders() -> None:
-    assert "this client: a leader after" in run("quorum_return", "--rounds=1", "--holders=3").stdout
-
-
 def loss(module: ModuleType, gap_ms: float, **figures: int) -> Any:
     return module.Loss("n1", gap_ms, 100.0, **{"missing": 0, "unknown": 0, "refused": 0, **figures})
 

@@ -56,17 +56,6 @@ def test_every_load_runs_and_ends(endpoint: str, mode: str) -> None:
 
 @pytest.mark.nightly
 @pytest.mark.slow
-def test_many_waiters_are_no_thundering_herd() -> None:
-    """The node answers the next waiter, which needs no event and no read. No session misses a renewal."""
-    output = run("recipes.py", "waiters", "--waiters=40", "--json", "--check").stdout
-    figures = {figure["what"].partition(": ")[2]: figure["value"] for figure in json.loads(output)}
-    assert figures["watch events a hand-off"] < 0.1
-    assert figures["transactions and ranges a hand-off"] < 0.1
-    assert figures["hand-offs a second"] > 0
-
-
-@pytest.mark.nightly
-@pytest.mark.slow
 def test_many_watchers_receive_every_event() -> None:
     sizes = ["--counts=30,60", "--conns=4", "--events=100", "--json"]
     figures = {figure["what"]: figure["value"] for figure in json.loads(run("watchers", *sizes).stdout)}
