@@ -29,7 +29,9 @@ from commands import source_of
 from harness import sides
 from survey import tables
 from survey.catalogue import ROWS
-from survey.row import COORD, EARLIER, Row, Sample, missing
+from survey.needs import missing
+from survey.row import Row
+from survey.sample import COORD, EARLIER, Sample
 from survey.stage import Stage
 
 RUN_TIMEOUT_S = 900.0

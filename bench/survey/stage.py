@@ -24,8 +24,9 @@ from harness.context import Redis, ZooKeeper
 from harness.sides import members_in
 from launcher import SERVE, Server
 from load import cpu_s
+from survey.needs import missing
 from survey.nodes import TIMEOUT_S, connect, connect_sync
-from survey.row import COORD, EARLIER, Sample, missing
+from survey.sample import COORD, EARLIER, Sample
 
 _REQUESTS = {"coord_client_requests_total"}
 _SENT_BYTES = {"coord_client_sent_bytes_total", "coord_network_client_grpc_sent_bytes_total"}

@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 from collections.abc import Iterator, Sequence
 
-from survey.row import COORD, EARLIER, Sample
+from survey.sample import COORD, EARLIER, Sample
 
 NOISE_S = 0.001
 """Shorter times count as this long in ratios."""

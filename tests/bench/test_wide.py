@@ -24,7 +24,7 @@ def cells(table: str) -> list[list[str]]:
 
 
 def sample(module: Module, side: str, size: int, cpu_s: float, line: str = "get") -> Any:
-    return module("survey.row").Sample("queue", line, size, side, cpu_s / 4, 3 * cpu_s / 4, 2 * size, 0.5, 1.0)
+    return module("survey.sample").Sample("queue", line, size, side, cpu_s / 4, 3 * cpu_s / 4, 2 * size, 0.5, 1.0)
 
 
 def test_a_line_has_its_growth_and_its_ratio_to_the_cheapest_peer_at_the_large_size(module: Module) -> None:
