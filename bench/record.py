@@ -66,6 +66,18 @@ def run(command: str) -> dict[str, Any]:
     return {**result, **json.loads(samples.read_text())}
 
 
+def as_json(value: Any, indent: str = "") -> str:
+    """Return JSON in which each item of a list takes one line, so that a diff shows the rows that have changed."""
+    inner = indent + " "
+    if value and isinstance(value, dict):
+        lines = (f"{inner}{json.dumps(key)}: {as_json(item, inner)}" for key, item in value.items())
+        return "{\n" + ",\n".join(lines) + f"\n{indent}}}"
+    if value and isinstance(value, list):
+        lines = (inner + json.dumps(item, ensure_ascii=False) for item in value)
+        return "[\n" + ",\n".join(lines) + f"\n{indent}]"
+    return json.dumps(value, ensure_ascii=False)
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("names", nargs="*", metavar="name", help=f"of {', '.join(COMMANDS)}")
@@ -78,7 +90,7 @@ def main() -> None:
         results[name] = run(COMMANDS[name])
         if name in REPEATED:
             results[name]["second_run"] = run(COMMANDS[name])
-        RESULTS.write_text(json.dumps(results, indent=1, ensure_ascii=False) + "\n")
+        RESULTS.write_text(as_json(results) + "\n")
 
 
 if __name__ == "__main__":

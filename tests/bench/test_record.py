@@ -1,5 +1,6 @@
-"""A recorded figure names the code that was measured."""
+"""A recorded figure names the code that was measured, and a row of results takes one line."""
 
+import json
 import subprocess
 
 import pytest
@@ -20,3 +21,12 @@ def test_only_the_results_may_change_without_marking_the_commit(module, monkeypa
     commit = sides.output("git", "rev-parse", "--short", "HEAD")
     (tmp_path / changed).write_text("new")
     assert sides.described() == (f"{commit}-dirty" if is_dirty else commit)
+
+
+def test_each_row_of_a_result_takes_one_line(module):
+    rows = [{"row": "lock", "samples": [1.5, None]}, {"row": "µs", "samples": []}]
+    results = {"one": {"rows": rows, "context": [], "second_run": {"output": ["a", "b"], "machine": {}}}}
+    text = module("record").as_json(results)
+    assert json.loads(text) == results
+    lines = [line.strip(" ,") for line in text.splitlines()]
+    assert {'{"row": "lock", "samples": [1.5, null]}', '{"row": "µs", "samples": []}', '"a"', '"b"'} <= set(lines)
