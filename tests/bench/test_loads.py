@@ -39,6 +39,7 @@ READY_AFTER = 100
 """`coordload.py` makes this many writes before it looks for gaps."""
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 @pytest.mark.parametrize("mode", MODES)
 def test_every_load_runs_and_ends(endpoint: str, mode: str) -> None:

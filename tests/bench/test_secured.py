@@ -29,6 +29,7 @@ def test_only_what_starts_inside_the_block_uses_tls(module: Callable[[str], Modu
     assert (secured.scheme(), secured.node_flags(), secured.for_clients()) == ("http", [], {})
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_a_row_that_does_not_exist_is_named() -> None:
     for program in ("tls", "permissions"):

@@ -27,6 +27,7 @@ print(json.dumps({name: timeit.timeit(call, number=1) for name, call in calls.it
 """
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_each_kind_of_sync_is_delayed(tmp_path: Path) -> None:
     took_s = json.loads(run("harness/slow_disk.py", "100", sys.executable, "-c", SYNCS, str(tmp_path / "file")).stdout)

@@ -14,7 +14,7 @@ from attrs import evolve
 
 from tests.bench.programs import BENCH, run
 
-pytestmark = pytest.mark.slow  # importing the rows takes half a second
+pytestmark = [pytest.mark.nightly, pytest.mark.slow]  # importing the rows takes half a second
 
 Module = Callable[[str], ModuleType]
 
@@ -89,7 +89,6 @@ def test_a_row_counts_the_requests_and_bytes_of_only_the_chosen_line(module: Mod
     assert gets.server_s > 0
 
 
-@pytest.mark.nightly
 @pytest.mark.limit(1_800)  # The rows take five minutes of CPU time, and much longer beside other tests.
 def test_every_row_runs_or_says_what_it_needs(module: Module) -> None:
     printed = run("wide.py", "--sizes=3", timeout_s=1_700).stdout
@@ -97,7 +96,6 @@ def test_every_row_runs_or_says_what_it_needs(module: Module) -> None:
         assert f"| {name}: " in printed or f"{name} did not run" in printed
 
 
-@pytest.mark.nightly
 def test_an_earlier_commit_is_measured_beside_the_checkout(tmp_path: Path) -> None:
     printed = run("wide.py", "sessions=2,4", "--earlier=HEAD", "--json", tmp_path / "json").stdout
     assert "after ÷ before" in printed
