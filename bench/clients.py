@@ -1,9 +1,9 @@
 """Compares Python clients, each on its own server: coord's four, and those of etcd, ZooKeeper and Redis.
 
-    python bench/clients.py                                          every row and client; some minutes
-    python bench/clients.py --rows put-1000 --sides asyncio,aetcd    some of them
-    python bench/clients.py --sides threads,etcd3,kazoo              coord's blocking client, and others with threads
-    python bench/clients.py --seconds 0.3 --rounds 1                 a quick trial
+    make bench NAME=clients                                                every row and client; some minutes
+    make bench NAME=clients ARGS="--rows put-1000 --sides asyncio,aetcd"   some of them
+    make bench NAME=clients ARGS="--sides threads,etcd3,kazoo"             the blocking clients
+    make bench NAME=clients ARGS="--seconds 0.3 --rounds 1"                a quick trial
 
 All servers run all the time: three nodes each of coord, etcd and ZooKeeper, and one Redis. Each syncs its writes to its
 disk. The clients take turns, round by round, so that other work on the machine affects all. The first of `--sides` is

@@ -1,7 +1,7 @@
 """Measures the CPU time of `coord get`, `put` and `lock`, which is mostly their start.
 
-    python bench/commands.py              this checkout
-    python bench/commands.py main HEAD~5  and the source of these revisions, with the same libraries
+    make bench NAME=commands                      this checkout
+    make bench NAME=commands ARGS="main HEAD~5"   and the source of these revisions, with the same libraries
 
 The commands alternate, and talk to one node. The time of `lock` includes its guardian and `true`.
 """

@@ -1,9 +1,11 @@
 """Measures how coord's speed depends on clients, keys, members, the size of values and the length of the log.
 
-    python bench/curves.py --json curves.json --draw build/curves           every curve; about seven minutes
-    python bench/curves.py keys --json curves.json --draw build/curves      one of them; the others stay as they are
-    python bench/curves.py --quick                                           a quick trial; about a minute
-    python bench/curves.py --plot curves.json --draw build/curves           only draw earlier results
+    make bench NAME=curves                                   every curve; about seven minutes
+    make bench NAME=curves ARGS=keys                         one of them; the others stay as they are
+    make bench NAME=curves ARGS=--quick                      a quick trial; about a minute
+    make bench NAME=curves ARGS="--plot build/curves.json"   only draw earlier results
+
+The points go to `build/curves.json`, and the drawings to `build/curves/`.
 
 - `clients`: puts and gets by 1 to 4 096 callers, on up to 10 connections to three nodes.
 - `keys`: the same with 1 000 callers and 1 000 to a million existing keys.
@@ -35,7 +37,7 @@ import coord
 from coord.limits import KIB, MIB
 from harness.cluster import Cluster, running
 from harness.plots import draw
-from harness.sides import BENCH, QUOTA_BYTES, Usage, described, machine
+from harness.sides import BENCH, BUILT, QUOTA_BYTES, Usage, described, machine
 
 CONNECTIONS = 10
 CALLERS = 1_000
@@ -172,9 +174,11 @@ def parse_arguments() -> argparse.Namespace:
     parser.add_argument("curves", nargs="*", metavar="CURVE", help=f"of {', '.join(CURVES)}; all by default")
     parser.add_argument("--seconds", type=float, default=0.0, help="of each load [default: 4; 0.5 if --quick]")
     parser.add_argument("--quick", action="store_true", help="fewer and smaller points")
-    parser.add_argument("--json", type=Path, metavar="FILE", help="put each curve there, in place of what it was there")
+    parser.add_argument(
+        "--json", type=Path, default=BUILT / "curves.json", metavar="FILE", help="keep each curve there"
+    )
     parser.add_argument("--plot", type=Path, metavar="FILE", help="take the curves from there, and measure nothing")
-    parser.add_argument("--draw", type=Path, metavar="DIR", help="draw each curve there")
+    parser.add_argument("--draw", type=Path, default=BUILT / "curves", metavar="DIR", help="draw each curve there")
     options = parser.parse_args()
     if unknown := set(options.curves) - set(CURVES):
         parser.error(f"no such curve: {', '.join(sorted(unknown))}")
@@ -193,9 +197,9 @@ def measured(name: str, options: argparse.Namespace) -> Curve:
     return {"coord": described(), "machine": about, "seconds": options.seconds, "points": points}
 
 
-def read(path: Path | None) -> dict[str, Curve]:
+def read(path: Path) -> dict[str, Curve]:
     """Return the curves in a file."""
-    found: dict[str, Curve] = json.loads(path.read_text()) if path is not None and path.exists() else {}
+    found: dict[str, Curve] = json.loads(path.read_text()) if path.exists() else {}
     return found
 
 
@@ -211,11 +215,11 @@ def main() -> int:
             continue
         if curve is None:
             continue
-        if options.json is not None:
+        if options.plot is None:
+            options.json.parent.mkdir(parents=True, exist_ok=True)
             options.json.write_text(json.dumps({**read(options.json), name: curve}, indent=1) + "\n")
-        if options.draw is not None:
-            for path in draw(name, curve["points"], options.draw):
-                print(path, flush=True)
+        for path in draw(name, curve["points"], options.draw):
+            print(path, flush=True)
     if failed:
         print(f"failed: {', '.join(failed)}", file=sys.stderr)
     return 1 if failed else 0

@@ -1,4 +1,4 @@
-"""Measures the time and the memory of `coord explain` for a large log: `python -m bench.explain [LINES]`."""
+"""Measures the time and the memory of `coord explain` for a large log: `make bench NAME=explain ARGS=LINES`."""
 
 from __future__ import annotations
 

@@ -1,8 +1,9 @@
 """Measures how long a cluster of three acknowledges no writes when a node is lost, and checks that no write is lost.
 
-    python bench/failover.py --kills 30       kill -9 of the leader
-    python bench/failover.py --pauses 30      SIGSTOP of the leader; SIGCONT once another has led for a while
-    python bench/failover.py --rolling 3      graceful restarts of all nodes, one by one, so many times
+    make bench NAME=failover                      all of these
+    make bench NAME=failover ARGS="--kills 30"    kill -9 of the leader
+    make bench NAME=failover ARGS="--pauses 30"   SIGSTOP of the leader; SIGCONT once another has led for a while
+    make bench NAME=failover ARGS="--rolling 3"   graceful restarts of all nodes, one by one, so many times
 
 100 clients use 10 connections to all three nodes. Each sends its next put after the answer to the last. A write that
 ends as `OutcomeUnknown` is not repeated. Each time, the program prints the longest time between two acknowledged
@@ -283,7 +284,7 @@ def parse_arguments() -> argparse.Namespace:
     parser.add_argument("--json", type=Path, help="write what each loss cost here")
     options = parser.parse_args()
     if not options.kills + options.pauses + options.rolling:
-        parser.error("what? --kills, --pauses or --rolling")
+        options.kills, options.pauses, options.rolling = 30, 30, 3
     return options
 
 

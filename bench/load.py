@@ -1,6 +1,6 @@
 """Closed-loop load on a coord cluster: operations a second, latencies, CPU time.
 
-    python bench/load.py --mode put --conns 10 --clients 1000
+    make bench NAME=load ARGS="--mode put --conns 10 --clients 1000"
 
 Without `--endpoints`, it starts `--nodes` nodes in a temporary directory, on free ports, and stops them at the end. The
 connections go to all of them in turn. `clients` callers share `conns` connections. Each sends its next request after

@@ -1,7 +1,7 @@
 """Measures the rate of locks of one team, alone and beside a second team, on coord and on etcd.
 
-    .venv/bin/python bench/neighbour.py --check
-    .venv/bin/python bench/neighbour.py --rows lists --sides coord --pairs 3 --seconds 1    # a quick try
+    make bench NAME=neighbour ARGS=--check
+    make bench NAME=neighbour ARGS="--rows lists --sides coord --pairs 3 --seconds 1"   a quick try
 
 The second team has filled its 100 MiB. In the row `lists`, it lists 10 000 keys in eight loops, and has no limits. In
 the row `all`, it also rewrites a key of 100 KiB, adds such keys, and leaks leases and watches, each in a loop. There it

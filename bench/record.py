@@ -1,7 +1,7 @@
 """Runs the benchmarks that the manual quotes, and keeps their results in `bench/results.json`.
 
-    python bench/record.py                       all of them; needs a quiet machine, and root for `spread_reads`
-    python bench/record.py commands neighbour    some
+    make bench NAME=record                             all of them; needs a quiet machine, and root for `spread_reads`
+    make bench NAME=record ARGS="commands neighbour"   some
 
 `make docs` then writes the results into the pages. A result has its command, the commit and the machine.
 """

@@ -20,7 +20,7 @@ def main() -> None:
         if '__name__ == "__main__"' in path.read_text(encoding="utf-8") and path.stem != "run"
     }
     if len(sys.argv) < 2 or sys.argv[1] not in programs:
-        sys.exit(f"usage: python bench/run.py NAME [ARGUMENT…]\nThe names are {', '.join(sorted(programs))}.")
+        sys.exit(f"usage: make bench NAME=… ARGS=…\nThe names are {', '.join(sorted(programs))}.")
     runpy.run_module(programs[sys.argv.pop(1)], run_name="__main__", alter_sys=True)
 
 

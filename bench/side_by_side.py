@@ -1,11 +1,11 @@
 """Compares coord and etcd: three nodes each on this machine, loaded in turn by their own clients.
 
-    python bench/side_by_side.py                                   every row, nine pairs each; half an hour
-    python bench/side_by_side.py --rows put-1-1,lock --pairs 19    some rows, longer
-    python bench/side_by_side.py --rows failover --pairs 30        the leader killed 30 times on either side
-    python bench/side_by_side.py --seconds 1 --pairs 2 --keys 1000 a quick trial
-    python bench/side_by_side.py --earlier HEAD~5                  with that commit of coord as a third side
-    python bench/side_by_side.py --round-trip-ms 2                 with a delay between the members
+    make bench                                            every row, nine pairs each; half an hour
+    make bench ARGS="--rows put-1-1,lock --pairs 19"      some rows, longer
+    make bench ARGS="--rows failover --pairs 30"          the leader killed 30 times on either side
+    make bench ARGS="--seconds 1 --pairs 2 --keys 1000"   a quick trial
+    make bench ARGS="--earlier HEAD~5"                    with that commit of coord as a third side
+    make bench ARGS="--round-trip-ms 2"                   with a delay between the members
 
 Both run all the time on the same file system, with the same quota and otherwise default settings. Each has three nodes,
 syncs on a majority before it acknowledges a write, and serves linearizable reads. The load alternates between them, so

@@ -1,13 +1,13 @@
 """Measures a node's memory, its time to start, and how long its event loop is ever blocked.
 
-    python bench/size.py                       every figure, some minutes
-    python bench/size.py idle                  memory of an idle node
-    python bench/size.py load                  memory with a million keys, stalls while they are put
-    python bench/size.py start                 from the start of the process to the first linearizable read
-    python bench/size.py du                    stalls while `coord du` counts the keys, and for as long without it
-    python bench/size.py compact               stalls while half of the records are compacted away
-    python bench/size.py snapshot              stalls of a loop during a snapshot of the store
-    python bench/size.py watches               memory of 100 000 watches on 100 connections
+    make bench NAME=size                 every figure, some minutes
+    make bench NAME=size ARGS=idle       memory of an idle node
+    make bench NAME=size ARGS=load       memory with a million keys, stalls while they are put
+    make bench NAME=size ARGS=start      from the start of the process to the first linearizable read
+    make bench NAME=size ARGS=du         stalls while `coord du` counts the keys, and for as long without it
+    make bench NAME=size ARGS=compact    stalls while half of the records are compacted away
+    make bench NAME=size ARGS=snapshot   stalls of a loop during a snapshot of the store
+    make bench NAME=size ARGS=watches    memory of 100 000 watches on 100 connections
 
 Figures that need the million keys put them first. With `--data-dir`, they stay there, and are not put again.
 

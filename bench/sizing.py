@@ -1,7 +1,7 @@
 """Measures what docs/operations.md quotes: the memory, the disk space and the times of one node.
 
-    python bench/sizing.py                   a million keys; four minutes
-    python bench/sizing.py --keys 10000      a quick trial
+    make bench NAME=sizing                       a million keys; four minutes
+    make bench NAME=sizing ARGS="--keys 10000"   a quick trial
 
 The memory of connections, watches and keys is the growth of the node's anonymous memory. That leaves out the mapped
 pages of the store, which the kernel can reclaim. The figures of a whole node are its resident memory. Times are those

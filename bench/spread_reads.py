@@ -1,8 +1,8 @@
 """Measures the rate and the CPU time of gets on three members, with clients that may spread their reads and without.
 
-    python bench/spread_reads.py --cpus 0.2               each member is limited to a fifth of a CPU; needs root
-    python bench/spread_reads.py                          no limit
-    python bench/spread_reads.py --conns 1 --clients 1    a lone get
+    make bench NAME=spread_reads ARGS="--cpus 0.2"              each member is limited to a fifth of a CPU; needs root
+    make bench NAME=spread_reads                                no limit
+    make bench NAME=spread_reads ARGS="--conns 1 --clients 1"   a lone get
 
 The loads alternate. In one, clients know only the leader, and so cannot spread. In the other, they know all members.
 They spread only if the leader is saturated. Limits give each member CPU time of its own, as separate hosts would.

@@ -2,9 +2,9 @@
 
 Checks that coord stays stable, and measures the effect of a compaction and a snapshot.
 
-    python bench/steady.py --check            ten minutes; the exit status is 1 if a figure misses its limit
-    python bench/steady.py --minutes 60       longer
-    python bench/steady.py --minutes 1        a quick trial
+    make bench NAME=steady ARGS=--check          ten minutes; the exit status is 1 if a figure misses its limit
+    make bench NAME=steady ARGS="--minutes 60"   longer
+    make bench NAME=steady ARGS="--minutes 1"    a quick trial
 
 The peak of puts is measured first, closed loop, and long enough to include compaction. Then writes are due at 80 % of
 it, whether the earlier ones are answered or not. Each write is timed twice. One time begins when a caller could send

@@ -1,11 +1,11 @@
 """Times every feature of coord on a small and a large input, beside etcd, Redis and ZooKeeper. Needs Linux.
 
-    python bench/wide.py                            all rows
-    python bench/wide.py --list                     the rows, their sizes and their peers
-    python bench/wide.py barrier discovery          some rows
-    python bench/wide.py barrier=10,50              a row with other sizes
-    python bench/wide.py read --only 'fields|du'    only the lines whose names match
-    python bench/wide.py --earlier HEAD~5           also with that commit, and a table of before and after
+    make bench-wide                                  all rows
+    make bench-wide ARGS=--list                      the rows, their sizes and their peers
+    make bench-wide ARGS="barrier discovery"         some rows
+    make bench-wide ARGS=barrier=10,50               a row with other sizes
+    make bench-wide ARGS="read --only 'fields|du'"   only the lines whose names match
+    make bench-wide ARGS="--earlier HEAD~5"          also with that commit, and a table of before and after
 
 The rows are in `survey/`. Each size of a row runs in a new process with new servers, once for each side.
 """

@@ -1,9 +1,9 @@
 """Sends a node the worst request of each kind that the limits allow, and measures what it does to the node.
 
-    python bench/worst_requests.py                                  all rows, on every API
-    python bench/worst_requests.py --list                           their names
-    python bench/worst_requests.py 'tiny-*' txn-gets --apis grpc   some of them
-    python bench/worst_requests.py delete-million --scale 0.2       with a fifth of the keys
+    make bench NAME=worst_requests                                        all rows, on every API
+    make bench NAME=worst_requests ARGS=--list                            their names
+    make bench NAME=worst_requests ARGS="'tiny-*' txn-gets --apis grpc"   some of them
+    make bench NAME=worst_requests ARGS="delete-million --scale 0.2"      with a fifth of the keys
 
 Each line has:
 

@@ -1,8 +1,8 @@
 """Measures what programs behind HAProxy lose when their member is cut off from the other two.
 
-    python bench/run.py balancer --check      the programs are spread evenly
-    python bench/run.py balancer --restarted 4    the member has just restarted, and has only 4 programs
-    python bench/run.py balancer --hang       the member is stopped by SIGSTOP instead
+    make bench NAME=balancer ARGS=--check           the programs are spread evenly
+    make bench NAME=balancer ARGS="--restarted 4"   the member has just restarted, and has only 4 programs
+    make bench NAME=balancer ARGS=--hang            the member is stopped by SIGSTOP instead
 
 HAProxy has plain TCP checks, which such a member passes. It has a port for each of `roundrobin`, `random` and
 `leastconn`, and counts the connections of each port separately. Each program has a client of its own, with the default

@@ -1,7 +1,7 @@
 """Sends a node bytes that no client library would send, and measures the longest pause of its event loop.
 
-    python bench/run.py floods              all rows
-    python bench/run.py floods 'json-*'     some of them
+    make bench NAME=floods                   all rows
+    make bench NAME=floods ARGS="'json-*'"   some of them
 
 `worst_requests.py` has the requests that clients can make, and explains the figures. It needs Linux.
 """

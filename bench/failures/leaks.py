@@ -1,8 +1,8 @@
 """Runs a mixed load without faults, and shows whether memory, open files or threads keep growing.
 
-    python bench/run.py leaks                  an hour, at about a third of one CPU
-    python bench/run.py leaks --small-tables   the same, with a node's bounded tables full after a few minutes
-    python bench/run.py leaks --minutes 1      a quick trial
+    make bench NAME=leaks                       an hour, at about a third of one CPU
+    make bench NAME=leaks ARGS=--small-tables   the same, with a node's bounded tables full after a few minutes
+    make bench NAME=leaks ARGS="--minutes 1"    a quick trial
 
 Three nodes keep a minute of history, and all clients log in. Each round uses new names for its keys, locks, elections,
 queues and services, and removes them again. So the stored data stays small, but a table that keeps names grows.

@@ -1,7 +1,7 @@
 """Compares the waits of writes with and without a backup at the same time.
 
-    python bench/run.py backup --size-gb 4 --check     the exit status is 1 if the p99 rises by a quarter or more
-    python bench/run.py backup --size-gb 0.1           a quick trial, some minutes
+    make bench NAME=backup ARGS="--size-gb 4 --check"   the exit status is 1 if the p99 rises by a quarter or more
+    make bench NAME=backup ARGS="--size-gb 0.1"         a quick trial, some minutes
 
 Three nodes hold the data, and get writes at a steady rate. `coord snapshot save` fetches a backup from the leader or
 from a follower, and reads it back, on the CPUs of the nodes. A backup takes minutes, and the speed of a shared

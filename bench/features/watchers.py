@@ -1,8 +1,8 @@
 """Measures how many events a second many watchers receive, how late, and how much memory a watch needs on the node.
 
-    python bench/run.py watchers                                 1 000, 10 000 and 100 000 watchers on 100 connections
-    python bench/run.py watchers --counts 1000,10000 --conns 10  other numbers
-    python bench/run.py watchers --json                          for programs
+    make bench NAME=watchers                                         1 000 to 100 000 watchers on 100 connections
+    make bench NAME=watchers ARGS="--counts 1000,10000 --conns 10"   other numbers
+    make bench NAME=watchers ARGS=--json                             for programs
 
 All watch the same prefix on one node, so each put is an event for each of them. One process keeps ten puts in flight.
 Another process has all connections, with a thread for each, which decodes frames and records when they came. The delay

@@ -1,6 +1,6 @@
 """Measures the CPU time that etcd's protocol costs a node for each call, without the work itself.
 
-    .venv/bin/python bench/run.py grpc_overhead
+    make bench NAME=grpc_overhead
 
 The node is replaced by one that answers at once. So this measures HTTP/2, protobuf, the translation and the limits.
 Calls come one at a time and fifty at a time. Then the same messages are encoded and decoded by coord's table, and by

@@ -1,6 +1,6 @@
 """Measures what coord's HTTP/2 layer costs a gRPC call, next to the package `h2`, on recorded data of clients.
 
-    .venv/bin/python bench/run.py http2 [RECORDING…]
+    make bench NAME=http2 ARGS="[RECORDING…]"
 
 There is no socket, and no message is decoded. The input is frames and headers. The output is an event for each message,
 and an answer of 30 bytes. The result is CPU time, the least of a second of rounds, with calls one at a time and

@@ -1,6 +1,6 @@
 """Measures links: CPU time for each frame, and frames a second, over loopback TCP with both ends in one process.
 
-    python bench/run.py link
+    make bench NAME=link
 
 `echo` sends one frame and waits until it comes back. `stream` sends batches. The last rows are only the protocol
 of `websockets`, without a socket.

@@ -1,7 +1,7 @@
 """Compares the waits of writes with and without a crowd that logs in at the leader.
 
-    python bench/run.py logins --check                 the exit status is 1 if a p99 doubles, or the leader changes
-    python bench/run.py logins --part 0.05 --pairs 1   a quick trial
+    make bench NAME=logins ARGS=--check                   the exit status is 1 if a p99 doubles, or the leader changes
+    make bench NAME=logins ARGS="--part 0.05 --pairs 1"   a quick trial
 
 Three nodes get writes at a steady rate. Again and again, an interval with a crowd is followed by one without logins.
 Both are equally long, because a longer one meets more stalls of the machine. The result is the median of the pairs'

@@ -1,8 +1,8 @@
 """Measures what authentication and permissions cost: the same nodes and loads, with and without `coord auth enable`.
 
-    python bench/run.py permissions                                 every row; a quarter of an hour
-    python bench/run.py permissions --rows put-1-1,lock             some rows
-    python bench/run.py permissions --rows lock --pairs 1           a quick trial
+    make bench NAME=permissions                                every row; a quarter of an hour
+    make bench NAME=permissions ARGS="--rows put-1-1,lock"     some rows
+    make bench NAME=permissions ARGS="--rows lock --pairs 1"   a quick trial
 
 The rows are those of `side_by_side.py`. The load logs in as the same user either way, and that user may read and write
 all keys. A ratio is that of a pair: with users, as a part of without. The median of the pairs' ratios counts.

@@ -1,8 +1,8 @@
 """Measures what TLS costs coord, and what it costs etcd, in one run.
 
-    python bench/run.py tls                            every row, seven rounds each; a quarter of an hour
-    python bench/run.py tls --rows put-1-1,lock        some rows
-    python bench/run.py tls --seconds 1 --rounds 2     a quick trial
+    make bench NAME=tls                                 every row, seven rounds each; a quarter of an hour
+    make bench NAME=tls ARGS="--rows put-1-1,lock"      some rows
+    make bench NAME=tls ARGS="--seconds 1 --rounds 2"   a quick trial
 
 Four clusters of three nodes run all the time: coord and etcd, each with and without TLS. With TLS, clients check the
 nodes' certificates, and members check each other's. The rows and loads are those of `side_by_side.py`. A round loads

@@ -22,7 +22,7 @@ SVG = "{http://www.w3.org/2000/svg}"
 def test_curves_are_measured_and_drawn(tmp_path: Path) -> None:
     kept = tmp_path / "curves.json"
     sizes = ["--quick", "--seconds=2", f"--json={kept}", f"--draw={tmp_path / 'plots'}"]
-    output = run("curves.py", "keys", "log", *sizes).stdout
+    output = run("curves", "keys", "log", *sizes).stdout
     curves = {name: curve["points"] for name, curve in json.loads(kept.read_text()).items()}
     assert [(point["x"], point["mode"]) for point in curves["keys"]] == [
         (keys, mode) for keys in (1_000, 10_000) for mode in ("put", "get")

@@ -24,7 +24,7 @@ def test_nodes_fail_and_restart_and_no_write_is_missing(tmp_path: Path) -> None:
     """The gaps have no limit here, because the machine may be busy."""
     kept = tmp_path / "losses.json"
     sizes = ["--kills=1", "--pauses=1", "--rolling=1", "--conns=3", "--clients=6", "--settle-s=0.2", "--limit-ms=60000"]
-    stderr = run("failover.py", *sizes, f"--json={kept}", statuses=(0, 1)).stderr
+    stderr = run("failover", *sizes, f"--json={kept}", statuses=(0, 1)).stderr
     assert not stderr, stderr
     losses = json.loads(kept.read_text())
     assert {fault: len(some) for fault, some in losses.items()} == {"kills": 1, "pauses": 1, "rolling": 3}

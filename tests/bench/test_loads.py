@@ -93,7 +93,7 @@ def test_a_lower_cost_is_better(side_by_side: ModuleType, name: str, ours: float
 @pytest.mark.nightly
 @pytest.mark.slow
 def test_costs_are_counted_for_three_nodes_in_one_thread() -> None:
-    lines = run("costs.py", "put-1-1", "grpc-get-1-1", "--rounds", "1").stdout.splitlines()
+    lines = run("costs", "put-1-1", "grpc-get-1-1", "--rounds", "1").stdout.splitlines()
     put, get = ([float(figure) for figure in line.split()[1:]] for line in lines[1:])
     messages, log_writes, _, turns, calls, _ = put
     assert 4 <= messages < 4.5

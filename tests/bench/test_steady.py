@@ -29,7 +29,7 @@ def test_a_short_run_reports_everything(tmp_path: Path) -> None:
     """The waits have no limit here, because the machine may be busy. The log stays short, so no snapshot is sent."""
     kept = tmp_path / "steady.json"
     sizes = ["--minutes=0.2", "--peak-seconds=0.5", "--rate=60", "--conns=3", "--clients=20", "--keys=200"]
-    done = run("steady.py", *sizes, "--behind-mib=0.05", "--check", f"--json={kept}", statuses=(1,))
+    done = run("steady", *sizes, "--behind-mib=0.05", "--check", f"--json={kept}", statuses=(1,))
     assert done.stderr == ""
     output = json.loads(kept.read_text())
     figures = {figure["what"]: figure for figure in output["figures"]}

@@ -91,13 +91,13 @@ def test_a_row_counts_the_requests_and_bytes_of_only_the_chosen_line(module: Mod
 
 @pytest.mark.limit(1_800)  # The rows take five minutes of CPU time, and much longer beside other tests.
 def test_every_row_runs_or_says_what_it_needs(module: Module) -> None:
-    printed = run("wide.py", "--sizes=3", timeout_s=1_700).stdout
+    printed = run("wide", "--sizes=3", timeout_s=1_700).stdout
     for name in module("wide").ROWS:
         assert f"| {name}: " in printed or f"{name} did not run" in printed
 
 
 def test_an_earlier_commit_is_measured_beside_the_checkout(tmp_path: Path) -> None:
-    printed = run("wide.py", "sessions=2,4", "--earlier=HEAD", "--json", tmp_path / "json").stdout
+    printed = run("wide", "sessions=2,4", "--earlier=HEAD", "--json", tmp_path / "json").stdout
     assert "after ÷ before" in printed
     samples = json.loads((tmp_path / "json").read_text())["samples"]
     assert [one["side"] for one in samples if one["line"] == "open"] == ["earlier", "coord"] * 2

@@ -17,7 +17,7 @@ from tests.bench.programs import run
 @pytest.mark.nightly
 @pytest.mark.slow
 def test_a_row_is_answered_on_every_api() -> None:
-    _, *lines, last = run("worst_requests.py", "history-200MB", "--scale=0.01").stdout.splitlines()
+    _, *lines, last = run("worst_requests", "history-200MB", "--scale=0.01").stdout.splitlines()
     assert [line.split()[1] for line in lines] == ["coord", "grpc", "json"]
     assert [line.rpartition("  ")[2] for line in lines] == ["8 MB", "8 MB", "11 MB"], "four watchers get 2 MB each"
     assert not any("failed" in line for line in lines)

@@ -5,7 +5,7 @@ Read `server.py` first. The caller feeds `Http2Server` the bytes of a connection
 `output.py` does the flow control for outgoing data.
 
 The package `h2` needs more CPU time for the frames of a put than etcd needs for the whole put, and `grpcio` needs still
-more. `bench/run.py http2` compares this server with `h2`.
+more. `make bench NAME=http2` compares this server with `h2`.
 """
 
 from coord.transport.http2.events import Called, Cancelled, Ended, Event, HalfClosed, Message
