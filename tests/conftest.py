@@ -5,6 +5,7 @@ from __future__ import annotations
 import gc
 import os
 import random
+import re
 import signal
 import subprocess
 import sys
@@ -44,6 +45,7 @@ OF_PROCESSES = (
 """These run clusters of processes, and mostly wait. Beside a simulator of equal priority they would lack CPU."""
 LONG_FILES = ("tests/docs/", "tests/integration/upgrades/test_upgrade.py", "tests/integration/programs/test_bank.py")
 """Among the tests of processes, these have a few tests that take minutes."""
+ALL_MARKED = re.compile(rf"^pytestmark = .*mark\.(slow|nightly|{'|'.join(LONG_RUNS)})\b", re.MULTILINE)
 SIMULATED = ("tests/mvcc/", "tests/node/", "tests/raft/", "tests/simulation/")
 """CI runs their slow tests at a low priority, beside other stages. None of them may need real time or a port."""
 
@@ -119,18 +121,35 @@ def stage_of_slow_tests(file: str) -> str:
     return "test-simulated" if file.startswith(SIMULATED) else "test-slow"
 
 
+def may_have_tests_of(stage: str, file: str, text: str) -> bool:
+    """Return False if the text of a file shows that the file has no test of a stage."""
+    if stage == "test":
+        return not ALL_MARKED.search(text)
+    if stage in SLOW_STAGES:
+        return "slow" in text and stage_of_slow_tests(file) == stage
+    return stage.removeprefix("test-") in text
+
+
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
-    """Spare a stage of slow tests the import of files from which `stage_of` can give it no test."""
+    """Spare a stage the import of files that have no test for it. Each worker imports all the others."""
     stage = config.getoption("--stage")
-    if stage not in SLOW_STAGES or not collection_path.is_file():
+    if not stage or not collection_path.match("test_*.py"):
         return None
     file = collection_path.relative_to(config.rootpath).as_posix()
     # False would overrule pytest's own reasons to ignore a file.
-    return True if stage_of_slow_tests(file) != stage else None
+    return None if may_have_tests_of(stage, file, collection_path.read_text(encoding="utf-8")) else True
+
+
+def refuse_hidden_tests(items: list[pytest.Item]) -> None:
+    """Fail if no stage would run one of these tests, because its file takes the marker from elsewhere."""
+    for file, path, stage in {(item.nodeid.partition("::")[0], item.path, stage_of(item)) for item in items}:
+        if not may_have_tests_of(stage, file, path.read_text(encoding="utf-8")):
+            raise pytest.UsageError(f"{file} has a test of the stage {stage}: name the marker in that file")
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     if stage := config.getoption("--stage"):
+        refuse_hidden_tests(items)
         config.hook.pytest_deselected(items=[item for item in items if stage_of(item) != stage])
         items[:] = [item for item in items if stage_of(item) == stage]
     if stage == "test-processes":

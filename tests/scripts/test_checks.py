@@ -109,11 +109,16 @@ def test_each_stage_is_recorded_with_its_commit_before_the_next_begins(machine):
     machine.check("model", "mutants")
     machine.add("git", "exit 128")
     machine.check("mutants")
-    assert re.findall(r"(?m)^20[-\d]+T[:\d]+Z\t(.*)\t\d+$", checks.RECORD.read_text()) == [
+    assert re.findall(r"(?m)^20[-\d]+T[:\d]+Z\t(.*)\t\d+\t\d+$", checks.RECORD.read_text()) == [
         "0123abcd\tmodel\tFAILED",
         "0123abcd\tmutants\tpassed",
         "unknown\tmutants\tpassed",
     ]
+
+
+def test_the_cpu_time_of_a_stage_has_that_of_its_children(machine):
+    machine.add("make", f"{sys.executable} -c 'import time\nwhile time.process_time() < 0.05: pass'; exit")
+    assert 0.05 <= checks.run("model").cpu_seconds < 1
 
 
 def test_stages_in_the_background_run_beside_the_later_ones_at_a_low_priority_and_print_last(machine, capfd):
@@ -242,10 +247,29 @@ def test_each_test_is_in_exactly_one_stage(pytester):
 
 
 @pytest.mark.slow
-def test_a_stage_of_slow_tests_imports_no_file_of_another(pytester):
+@pytest.mark.parametrize(
+    ("stage", "other"),
+    [
+        ("test-processes", "# slow"),
+        ("test-slow", ""),
+        ("test-nightly", "# slow"),
+        ("test", "pytestmark = [pytest.mark.limit(1), pytest.mark.slow]"),
+    ],
+)
+def test_a_stage_imports_no_file_without_a_test_for_it(pytester, stage, other):
     copy_watchdog_files(pytester)
-    pytester.makepyfile(**{"tests/integration/test_processes": STAGED, "tests/test_parts": "raise ImportError"})
-    pytester.runpytest_subprocess("-Wignore", "--stage=test-processes").assert_outcomes(passed=1)
+    own = "tests/integration/test_own" if stage == "test-processes" else "tests/test_own"
+    pytester.makepyfile(**{own: STAGED, "tests/test_other": f"raise ImportError\n{other}"})
+    pytester.runpytest_subprocess("-Wignore", f"--stage={stage}").assert_outcomes(passed=1)
+
+
+@pytest.mark.slow
+def test_a_test_that_its_stage_would_not_find_fails_the_stage_that_sees_it(pytester):
+    copy_watchdog_files(pytester)
+    pytester.makepyfile(test_hidden="import pytest\n@getattr(pytest.mark, 'sl' + 'ow')\ndef test(): pass")
+    run = pytester.runpytest_subprocess("-Wignore", "--stage=test")
+    assert run.ret
+    assert "test_hidden.py has a test of the stage test-slow" in run.stderr.str()
 
 
 @pytest.mark.slow

@@ -10,9 +10,11 @@ from scripts import checks, explain_logs, needs
 @pytest.fixture
 def ran(tmp_path, monkeypatch):
     """A clone with one commit, and a function that returns the stages which `run_missing` runs in it."""
-    (tmp_path / "node.py").write_text("first")
+    (tmp_path / "src").mkdir()
+    for name in ("src/node.py", "README.md"):
+        (tmp_path / name).write_text("first")
     git(tmp_path, "init")
-    git(tmp_path, "add", "node.py")
+    git(tmp_path, "add", ".")
     git(tmp_path, "commit", "-m", "First")
     monkeypatch.setattr(needs, "ROOT", tmp_path)
     monkeypatch.setattr(explain_logs, "LOGS", tmp_path / "logs")
@@ -45,10 +47,16 @@ def test_each_change_of_the_code_needs_new_logs(ran, tmp_path):
     both = list(explain_logs.STAGES)
     assert ran() == both
     for text in ("second", "third"):
-        (tmp_path / "node.py").write_text(text)
+        (tmp_path / "src/node.py").write_text(text)
         assert ran() == both
-    git(tmp_path, "commit", "-am", "Third")
-    assert (ran(), ran()) == (both, [])
+
+
+def test_logs_outlast_commits_that_leave_their_code_as_it_is(ran, tmp_path):
+    (tmp_path / "src/node.py").write_text("second")
+    assert ran()
+    (tmp_path / "README.md").write_text("second")
+    git(tmp_path, "commit", "-am", "Second")
+    assert ran() == []
 
 
 def test_outside_a_clone_no_logs_are_reused(ran, tmp_path):
