@@ -45,7 +45,9 @@ OF_TESTS = {"pytest", "hypothesis"}
 OF_TYPES = {"_typeshed"}
 
 
-TREES = [ast.parse(path.read_text(encoding="utf-8")) for path in ROOT.joinpath("src").rglob("*.py")]
+@pytest.fixture(scope="module")
+def trees() -> list[ast.Module]:
+    return [ast.parse(path.read_text(encoding="utf-8")) for path in ROOT.joinpath("src").rglob("*.py")]
 
 
 def modules_of_others(tree: ast.Module) -> set[str]:
@@ -59,19 +61,19 @@ def modules_of_others(tree: ast.Module) -> set[str]:
 
 
 @pytest.mark.slow
-def test_every_library_that_is_imported_is_declared() -> None:
+def test_every_library_that_is_imported_is_declared(trees: list[ast.Module]) -> None:
     project = tomllib.loads(ROOT.joinpath("pyproject.toml").read_text())["project"]
     extras = project["optional-dependencies"]
     requirements = project["dependencies"] + extras["bucket"] + extras["dns"] + extras["render"]
     declared = {re.split("[><=]", requirement)[0] for requirement in requirements}
-    imported = {PROJECTS.get(name, name) for tree in TREES for name in modules_of_others(tree)}
+    imported = {PROJECTS.get(name, name) for tree in trees for name in modules_of_others(tree)}
     assert imported - OF_TESTS == declared
 
 
 @pytest.mark.slow
-def test_no_other_private_names_are_used() -> None:
+def test_no_other_private_names_are_used(trees: list[ast.Module]) -> None:
     found = set()
-    for tree in TREES:
+    for tree in trees:
         others = modules_of_others(tree)
         for node in ast.walk(tree):
             if isinstance(node, ast.Attribute) and node.attr.startswith("_") and not node.attr.startswith("__"):
@@ -107,9 +109,9 @@ def private_attributes(trees: list[ast.Module]) -> set[str]:
 
 
 @pytest.mark.slow
-def test_no_other_private_attributes_of_objects_are_used() -> None:
+def test_no_other_private_attributes_of_objects_are_used(trees: list[ast.Module]) -> None:
     of_modules = {name.rpartition(".")[2] for name in PRIVATE}
-    assert private_attributes(TREES) - DOCUMENTED - of_modules == OF_OBJECTS
+    assert private_attributes(trees) - DOCUMENTED - of_modules == OF_OBJECTS
 
 
 def test_a_private_attribute_is_seen_however_it_is_reached() -> None:

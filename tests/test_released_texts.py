@@ -160,7 +160,7 @@ def test_all_texts_that_released_programs_match_stay() -> None:
     written = [
         name
         for name, words in KINDS.items()
-        if f"{{Kind.{name}}}" in source or len(re.findall(f'[" ]{words}[":]', source)) > 1
+        if f"{{Kind.{name}}}" in source or len(re.findall(f'{words}(?<=[" ]{words})[":]', source)) > 1
     ]
     assert KINDS.keys() - written == {"NOT_CAPABLE", "NOT_FOR_LEARNER"}, "only etcd writes these two"
 

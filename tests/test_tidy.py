@@ -11,6 +11,7 @@ import subprocess
 import sys
 from collections import Counter
 from collections.abc import Iterator
+from functools import cached_property
 from graphlib import TopologicalSorter
 from pathlib import Path
 
@@ -195,7 +196,6 @@ HOMES = {
     "trio": {"transport", "loops", "etcd", "node", "server", "client", "cli", "hosts", "testing"},
     "trio_websocket": {"transport"},
     "websockets": {"transport"},
-    "wsproto": {"transport"},
     "yaml": {"config"},
 }
 
@@ -239,14 +239,18 @@ CITATION = re.compile(r"\b(?:([SIP])(\d{1,2})(?:–\1(\d{1,2}))?|[Ll]aw (\d{1,2}
 """`S4`, `law 7`, or several at once: `S17–S19`."""
 
 
-@frozen
+@frozen(eq=False)
 class Module:
     """A source file. `name` is the module's name without `coord.`, and `package` is its first part."""
 
     path: Path
     name: str
     text: str = field(repr=False)
-    nodes: list[ast.AST] = field(repr=False, eq=False)
+
+    @cached_property
+    def nodes(self) -> list[ast.AST]:
+        """Parsing all files takes seconds, which a worker that only collects these tests must not spend."""
+        return list(ast.walk(ast.parse(self.text)))
 
     @property
     def package(self) -> str:
@@ -260,8 +264,7 @@ def read_modules(directory: Path) -> list[Module]:
     modules = []
     for path in sorted(directory.rglob("*.py")):
         name = ".".join(path.relative_to(directory).with_suffix("").parts).removesuffix("__init__").rstrip(".")
-        text = path.read_text(encoding="utf-8")
-        modules.append(Module(path, name, text, list(ast.walk(ast.parse(text)))))
+        modules.append(Module(path, name, path.read_text(encoding="utf-8")))
     return modules
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sys
+from functools import lru_cache
 from pathlib import Path
 from types import ModuleType
 
@@ -46,11 +47,16 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
         metafunc.parametrize("_event_loop", loops, indirect=True)
 
 
+@lru_cache(maxsize=1)
+def users_of_trio(_modules: int) -> list[ModuleType]:
+    """Return this folder's modules that have imported Trio. The argument makes the cache follow later imports."""
+    ours = [one for one in tuple(sys.modules.values()) if str(HERE) in (getattr(one, "__file__", None) or "")]
+    return [one for one in ours if isinstance(getattr(one, "trio", None), ModuleType)]
+
+
 @pytest.fixture(autouse=True)
 def _event_loop(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
     other = {"asyncio": ASYNCIO, "threads": THREADS}.get(getattr(request, "param", "trio"))
     if other is not None:
-        for module in tuple(sys.modules.values()):
-            is_ours = str(HERE) in (getattr(module, "__file__", None) or "")
-            if is_ours and isinstance(getattr(module, "trio", None), ModuleType):
-                monkeypatch.setattr(module, "trio", other)
+        for module in users_of_trio(len(sys.modules)):
+            monkeypatch.setattr(module, "trio", other)

@@ -58,6 +58,7 @@ def test_the_simulation_covers_the_event(outcome: Outcome, what: str) -> None:
     assert outcome.counts.get(what, 0) > 0
 
 
+@pytest.mark.slow
 def test_the_simulation_commits_much_and_few_seeds_are_exempt(outcome: Outcome) -> None:
     assert outcome.commits > 5000
     assert outcome.counts.get("orphaned by a removal", 0) < len(SEEDS) / 50

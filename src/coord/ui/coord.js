@@ -1,4 +1,4 @@
-// A client of coord for web pages. docs/monitoring.md describes it.
+// A client of coord for web pages. docs/reference/coord-js.md describes it.
 
 import { Connection, CoordError } from "./connection.js";
 

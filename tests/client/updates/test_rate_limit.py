@@ -406,6 +406,7 @@ async def test_a_sweep_spares_a_bucket_that_was_used_meanwhile_and_other_keys(ne
     assert await other.get("r/bucket0")
 
 
+@pytest.mark.slow
 @scenario(versions=[7])
 async def test_idle_buckets_do_not_pile_up(network, client):
     for key in range(1100, 0, -1):
@@ -519,6 +520,7 @@ async def test_a_call_that_was_expected_to_fail_pays_when_the_bucket_has_been_re
     assert await refusal(other, cost=4) == 20
 
 
+@pytest.mark.slow
 @scenario(2, versions=[7])
 async def test_a_client_remembers_the_buckets_that_it_has_used_last(network, client, other):
     await refusal(other, cost=10)

@@ -258,6 +258,7 @@ def test_large_values_and_records_are_left_out(leader):
         assert leader.ask()[0][2:] == [[revision, revision, 1, value], value or b"", b""]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["waiting", "delayed", "returned", "running", "nested"])
 def test_a_deal_costs_no_more_beside_ten_times_as_many_items(kind):
     def cost(how_many):

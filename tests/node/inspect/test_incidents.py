@@ -46,6 +46,7 @@ def test_a_dead_member_is_explained_and_a_second_request_searches_nothing(monkey
     trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0))
 
 
+@pytest.mark.slow
 def test_a_reused_analysis_tells_its_age_and_ends_when_a_member_goes_or_returns() -> None:
     async def main() -> None:
         async with open_cluster(3) as cluster, cluster.client(endpoints=["n3"]) as client:

@@ -357,6 +357,7 @@ async def test_a_deposed_leader_reports_no_empty_queue_and_gives_no_turn(cluster
 # -- users
 
 
+@pytest.mark.slow
 @on(3)
 async def test_a_worker_needs_only_the_ranges_of_its_queue_and_only_while_it_may_read_them(cluster, nursery):
     _, follower, _ = await others(cluster)
@@ -382,6 +383,7 @@ async def test_a_worker_needs_only_the_ranges_of_its_queue_and_only_while_it_may
             assert callers(cluster) == 0
 
 
+@pytest.mark.slow
 @on(3)
 async def test_the_waits_for_a_queue_are_one_watch_and_beyond_the_limit_a_worker_polls(cluster, nursery):
     leader, follower, _ = await others(cluster)

@@ -239,6 +239,7 @@ async def test_items_are_listed_in_pages_past_other_keys(client, session, monkey
             await queue.items(**wrong)
 
 
+@pytest.mark.slow
 @on(1)
 async def test_an_id_costs_the_same_beside_many_delayed_items(cluster, nursery, monkeypatch):
     follow = PlaceTable.follow

@@ -129,6 +129,7 @@ async def test_a_waiter_takes_over_from_a_lost_run_only_until_the_deadline(job):
     assert await outcomes(job) == ["lost"]
 
 
+@pytest.mark.slow
 @with_a_job
 async def test_a_start_that_is_recorded_too_late_runs_nothing_and_uses_up_no_period(job):
     begin = caller.Caller._begin

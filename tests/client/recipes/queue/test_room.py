@@ -155,6 +155,7 @@ def test_keys_that_may_not_be_read_count_as_not_freed():
     run_scenario(scenario)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("size", "beyond"), [(4000, 0), (400, QUOTA_ALLOWANCE_BYTES_MIN // 2)])
 def test_a_crowd_of_clients_leaves_the_allowance(size, beyond):
     async def scenario(node, _, opened):
