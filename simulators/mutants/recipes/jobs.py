@@ -41,8 +41,8 @@ MUTANTS: Final = (
         "claim an item that has an owner",
         "recipes",
         (
-            Patch("coord.node.deals.stock", "if owner := self._owners.get(state[MOD]):", "if owner := None:"),
-            Patch("coord.node.deals.stock", "if blocker := self._blocker_of(found):", "if blocker := None:"),
+            Patch("coord.node.deals.ready_items", "if owner := self._owners.get(state[MOD]):", "if owner := None:"),
+            Patch("coord.node.deals.ready_items", "if blocker := self._blocker_of(found):", "if blocker := None:"),
             Patch("coord.node.deals.queue_table", "if self._serve_stale(caller, found.owner):", "if False:"),
             Patch("coord.client.recipes.queue.claim", ", create_revision(prefix + item.owner) == 0]", "]"),
         ),

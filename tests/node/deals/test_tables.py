@@ -11,7 +11,7 @@ import pytest
 from coord.errors import InvalidArgument, ResourceExhausted
 from coord.limits import DEAL_HOLD_S_MAX, DEAL_KEYS_MAX, DEAL_VALUE_BYTES_MAX
 from coord.mvcc.slicing import run
-from coord.node.deals import oldest, queue_table, stock, table, tables
+from coord.node.deals import oldest, queue_table, ready_items, table, tables
 from coord.node.deals.table import Caller
 from coord.node.deals.tables import UNUSED_S, Tables
 from coord.protocol.ops import Op
@@ -122,8 +122,8 @@ def leader():
 @pytest.fixture
 def small_windows(monkeypatch):
     for module, name, value in (
-        (stock, "_READ_AHEAD", 2), (stock, "FOUND_MAX", 8), (oldest, "FOUND_MAX", 8), (oldest, "_INTERVALS_MAX", 3),
-        ("coord.mvcc.slicing", "SLICE_WORK", 3),
+        (ready_items, "_READ_AHEAD", 2), (ready_items, "FOUND_MAX", 8), (oldest, "FOUND_MAX", 8),
+        (oldest, "_INTERVALS_MAX", 3), ("coord.mvcc.slicing", "SLICE_WORK", 3),
     ):  # fmt: skip
         monkeypatch.setattr(f"{getattr(module, '__name__', module)}.{name}", value)
 
@@ -133,7 +133,7 @@ def small_windows(monkeypatch):
 
 @pytest.mark.usefixtures("small_windows")
 @pytest.mark.parametrize("seed", range(25))
-def test_a_stock_that_follows_changes_agrees_with_a_plain_model(leader, seed):
+def test_ready_items_that_follow_changes_agree_with_a_plain_model(leader, seed):
     random = Random(seed)
     waiting, returned, claims, retries = [], [], {}, {}
     ages = {}
@@ -186,7 +186,7 @@ def test_an_item_that_is_put_during_a_search_keeps_its_place(leader, steps):
 def test_more_delayed_items_than_are_kept_come_in_order(leader):
     assert leader.first() is None
     keys = [leader.delay(seconds) for seconds in range(30, 0, -1)]
-    assert len(next(iter(leader.tables.open.values())).stock._delayed.ranks) <= 9
+    assert len(next(iter(leader.tables.open.values())).ready._delayed.ranks) <= 9
     leader.now += 31
     assert leader.drain() == keys[::-1]
 
@@ -304,7 +304,7 @@ def test_a_delayed_item_that_was_given_back_is_forgotten_when_it_goes(leader):
     for seconds in range(100, 110):
         leader.delay(seconds)
     leader.tables.give_up(50)
-    next(iter(leader.tables.open.values()))._restock()
+    next(iter(leader.tables.open.values()))._offer_returning()
     leader.write(deletes=[first])
     assert leader.first() is None
 

@@ -14,7 +14,7 @@ from coord.client.recipes.queue import inspect, listing
 from coord.client.recipes.runner import run
 from coord.client.work_keys import catalog, old_ids
 from coord.errors import FailedPrecondition, FenceLost, LockLost, PermissionDenied, Unavailable
-from coord.node.deals.place_table import KEPT_S, PlaceTable
+from coord.node.deals.item_lookup import KEPT_S, ItemLookup
 from coord.protocol.ops import Method
 from coord.protocol.queues.layout import NO_OLD_IDS, Record, delayed_id, timed_id
 from tests.client.updates.rig import gather
@@ -242,9 +242,9 @@ async def test_items_are_listed_in_pages_past_other_keys(client, session, monkey
 @pytest.mark.slow
 @on(1)
 async def test_an_id_costs_the_same_beside_many_delayed_items(cluster, nursery, monkeypatch):
-    follow = PlaceTable.follow
+    follow = ItemLookup.follow
     followed = []
-    monkeypatch.setattr(PlaceTable, "follow", lambda table, key: (followed.append(key), follow(table, key)))
+    monkeypatch.setattr(ItemLookup, "follow", lambda table, key: (followed.append(key), follow(table, key)))
     async with cluster.client() as client:
         queue = client.queue("q")
         await queue.put(b"", id="kept", delay=1000)

@@ -11,7 +11,7 @@ from attrs import define, field
 
 from coord.limits import KIB
 from coord.mvcc.index.key_index import LEASE, MOD
-from coord.node.deals.stock import BUSY, Found, Stock
+from coord.node.deals.ready_items import BUSY, Found, ReadyItems
 from coord.node.deals.table import GRANTED, Caller, Table
 from coord.protocol.queues.deals import Dealt, Wanted
 from coord.protocol.queues.layout import ID_DIGITS, markers_of
@@ -25,7 +25,7 @@ _RESERVED_MAX: Final = 1_024
 class QueueTable(Table):
     """The workers of the queue whose prefix is `key`."""
 
-    stock: Stock = field(init=False)
+    ready: ReadyItems = field(init=False)
     _clients: OrderedDict[tuple[int, int], OrderedDict[Caller, None]] = field(factory=OrderedDict)
     """The waiting callers of each connection. Connections are served in rotation, which spreads the work over hosts,
     and keeps a frozen process with many workers from delaying an item more than once in each round."""
@@ -34,7 +34,7 @@ class QueueTable(Table):
     _hurried: OrderedDict[Caller, None] = field(factory=OrderedDict)
     _reserved: OrderedDict[bytes, Caller] = field(factory=OrderedDict)
     _returning: list[bytes] = field(factory=list)
-    """The items that go back into the stock before the next deal."""
+    """The items that go back to the ready ones before the next deal."""
     _misses: int = 0
     """How many reservations have run out since a worker last took an item."""
 
@@ -42,7 +42,7 @@ class QueueTable(Table):
         self.read_again()
 
     def read_again(self) -> None:
-        self.stock = Stock(self.all.machine, self.key, self.all.unix_time, self._reserved)
+        self.ready = ReadyItems(self.all.machine, self.key, self.all.unix_time, self._reserved)
 
     def intervals(self) -> list[tuple[bytes, bytes]]:
         return [(self.key, prefix_end(self.key)), *((beside, b"") for beside in markers_of(self.key)[1:])]
@@ -77,10 +77,10 @@ class QueueTable(Table):
         if (caller := self._reserved.pop(key, None)) is not None:
             self._misses = 0
             self.all.remove(caller)
-        if key in self.stock.items.markers:
+        if key in self.ready.items.markers:
             self.read_again()
         else:
-            self.stock.follow(key)
+            self.ready.follow(key)
 
     def step(self, now: float) -> bool:
         if self._reserved and (oldest := next(iter(self._reserved.values()))).ends_at <= now:
@@ -98,23 +98,23 @@ class QueueTable(Table):
             return False
         return True
 
-    def _restock(self) -> None:
+    def _offer_returning(self) -> None:
         while self._returning:
-            self.stock.offer(self._returning.pop())
+            self.ready.offer(self._returning.pop())
 
     def _serve_hurried(self, caller: Caller, now: float) -> None:
         if self._report_foreign_key(caller) or self._serve_stale(caller):
             return
-        self._restock()
+        self._offer_returning()
         skipped = set(caller.ask.others)
-        while isinstance(found := self.stock.first(), Found) and found.key in skipped:
+        while isinstance(found := self.ready.first(), Found) and found.key in skipped:
             self._returning.append(found.key)
         if found is BUSY:
             return
         # The worker for which an item is reserved may be slow or dead, so let this one race for it.
         if found is None and (key := next((key for key in self._reserved if key not in skipped), None)):
             self.all.remove(self._reserved[key])
-            found = self.stock.find(key)
+            found = self.ready.find(key)
         if found is None:
             self.all.end(caller, [int(Dealt.NO_ITEM)])
         else:
@@ -124,8 +124,8 @@ class QueueTable(Table):
         client, callers = next(iter(self._clients.items()))
         if self._report_foreign_key(caller := next(iter(callers))) or self._serve_stale(caller):
             return True
-        self._restock()
-        if len(self._reserved) >= _RESERVED_MAX or (found := self.stock.first()) is None:
+        self._offer_returning()
+        if len(self._reserved) >= _RESERVED_MAX or (found := self.ready.first()) is None:
             return False
         if found is not BUSY:
             self._clients.move_to_end(client)
@@ -141,7 +141,7 @@ class QueueTable(Table):
         self._reserved[found.key] = caller
         (item,) = self.all.pairs([found.key])
         result = [GRANTED, found.key[len(self.key) :], item, found.record]
-        name = self.stock.items.shown(found.owner[-ID_DIGITS:])[ID_DIGITS:]
+        name = self.ready.items.shown(found.owner[-ID_DIGITS:])[ID_DIGITS:]
         self.all.grant(caller, now, [*result, name * caller.sees_names])
         # A frozen host may have many connections. So that each does not delay the item in turn, ever more of them race.
         if self._misses > 1:
@@ -152,7 +152,7 @@ class QueueTable(Table):
 
     def _report_foreign_key(self, caller: Caller) -> bool:
         """Tell a caller of a key that may be an item of release 0.4, and return whether there is one to tell of."""
-        items = self.stock.items
+        items = self.ready.items
         if not (key := items.foreign) or (caller.ask.is_warned and items.has_marker):
             return False
         if (state := self.all.machine.index.state(key)) and not state[LEASE]:
@@ -167,7 +167,7 @@ class QueueTable(Table):
         `owner` is the owner's key of a free item. If that exists, it has no lease, and is in the way of a claim.
         """
         state_of = self.all.machine.index.state
-        keys = [owner] if owner else self.stock.take_stale()
+        keys = [owner] if owner else self.ready.take_stale()
         if listed := [[key[len(self.key) :], state[MOD]] for key in keys if (state := state_of(key))]:
             self.all.end(caller, [int(Dealt.STALE_KEYS), listed])
         return bool(listed)
@@ -176,7 +176,7 @@ class QueueTable(Table):
         if self._reserved:
             self.all.wake(self, next(iter(self._reserved.values())).ends_at)
         if self._clients and len(self._reserved) < _RESERVED_MAX:
-            self.all.wake(self, now + max(self.stock.due_at - self.all.unix_time(), 0.001))
+            self.all.wake(self, now + max(self.ready.due_at - self.all.unix_time(), 0.001))
         if not (self._clients or self._reserved):
             self.all.unused.setdefault(self, now)
             if len(self.key) > KIB:  # a table has several copies of its prefix

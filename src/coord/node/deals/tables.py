@@ -15,8 +15,8 @@ from attrs import define
 from coord.mvcc.apply_result import ApplyResult, PutRun
 from coord.mvcc.index.watch_index import WatchIndex
 from coord.mvcc.slicing import Steps, slice_keys
+from coord.node.deals.item_lookup import ItemLookup
 from coord.node.deals.key_table import KeyTable
-from coord.node.deals.place_table import PlaceTable
 from coord.node.deals.queue_table import QueueTable
 from coord.node.deals.table import Caller, Seating, Table
 from coord.protocol.queues.deals import Dealt, Wanted
@@ -24,7 +24,7 @@ from coord.protocol.queues.deals import Dealt, Wanted
 _UNUSED_QUEUES_MAX: Final = 1_024
 UNUSED_S: Final = 10.0
 """A queue's table is kept this long without callers, so that busy workers do not have all claims read again."""
-_KINDS: Final[dict[int, type[Table]]] = {Wanted.TURN: KeyTable, Wanted.PLACES: PlaceTable}
+_KINDS: Final[dict[int, type[Table]]] = {Wanted.TURN: KeyTable, Wanted.PLACES: ItemLookup}
 
 
 @define(eq=False, repr=False)

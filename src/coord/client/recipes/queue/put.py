@@ -10,7 +10,7 @@ from coord.client import op, requests, txn
 from coord.client.default_fence import AnyDriver, Fencing, Given
 from coord.client.recipes.queue.memory import QueueState
 from coord.client.recipes.queue.names import checked_id, look_up
-from coord.client.recipes.queue.room import RoomCheck, passes_for_worker, producers_of
+from coord.client.recipes.queue.quota_check import QuotaCheck, passes_for_worker, producers_of
 from coord.client.responses import TxnResponse
 from coord.client.steps import Steps, ask_once
 from coord.client.txn import Compare, Operation, copy_parts, create_revision, value_bytes
@@ -41,12 +41,12 @@ def put(
     fencing = Fencing(driver, fence, as_compare=True)
     name = b"" if item_id is None else checked_id(item_id)
     steps = partial(_put, state, prefix, value_bytes(value), name, checked_delay(delay), when, then, fencing)
-    return _with_room_check(driver, prefix, steps) if passes_for_worker(then) else steps(None)
+    return _with_quota_check(driver, prefix, steps) if passes_for_worker(then) else steps(None)
 
 
-def _with_room_check(driver: AnyDriver, prefix: bytes, steps: Callable[[RoomCheck], Steps[bool]]) -> Steps[bool]:
-    with RoomCheck(producers_of(driver.recipe_states, driver.core), prefix) as room:
-        return (yield from steps(room))
+def _with_quota_check(driver: AnyDriver, prefix: bytes, steps: Callable[[QuotaCheck], Steps[bool]]) -> Steps[bool]:
+    with QuotaCheck(producers_of(driver.recipe_states, driver.core), prefix) as check:
+        return (yield from steps(check))
 
 
 def _put(
@@ -58,7 +58,7 @@ def _put(
     when: list[Compare],
     then: list[Operation],
     fencing: Fencing,
-    room: RoomCheck | None,
+    quota_check: QuotaCheck | None,
 ) -> Steps[bool]:
     """Put an item under an unused id, and run `then` with it. If `when` does not hold, do neither, and return False.
 
@@ -82,8 +82,8 @@ def _put(
             sweeps = False
             unused += [*unchanged, create_revision(key_to_show(prefix, first_id)) == 0]
             writes += put_name(prefix, first_id, item_id, name)
-        if room is not None:
-            unused += yield from room.admit(when, writes + then)
+        if quota_check is not None:
+            unused += yield from quota_check.admit(when, writes + then)
         orelse = _padding(prefix + item_id, value)
         if when:
             orelse.append(op.txn(when=unused))  # tells a false `when` from a race that is lost

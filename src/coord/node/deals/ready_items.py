@@ -2,7 +2,7 @@
 
 Items that came back from a claim go first, then retries whose delay is over, then the others in the order in which they
 joined the queue. The claims are read once. Waiting and delayed items are read a few at a time, from the front. After
-that, the stock follows each change of the queue's keys. So no deal costs more because a queue has many items.
+that, each change of the queue's keys is followed. So no deal costs more because a queue has many items.
 """
 
 from __future__ import annotations
@@ -52,7 +52,7 @@ _ALL: Final[Ranked] = (inf, b"")
 
 
 class Busy(Enum):
-    """The result of `Stock.first` after it has done a slice of work, and must be called again."""
+    """The result of `ReadyItems.first` after it has done a slice of work, and must be called again."""
 
     BUSY = auto()
 
@@ -93,14 +93,14 @@ class _Line:
 
 
 @define(eq=False)
-class Stock:
+class ReadyItems:
     """The free items at the front of one queue. Call no method but `follow` while an entry is partly applied."""
 
     machine: StateMachine
     prefix: bytes
     unix_time: Callable[[], float]
     reserved: Collection[bytes]
-    """The keys of the items that are dealt. They stay out of the stock until `offer` brings them back."""
+    """The keys of the items that are dealt. They are not ready until `offer` brings them back."""
     _urgent: _Line = field(factory=_Line)
     """The items that came back, by age, followed by those that a wrong clock has delayed."""
     _retries: _Line = field(factory=_Line)
@@ -135,7 +135,7 @@ class Stock:
         return min(self._retries.first(), self._delayed.first())[0]
 
     def first(self) -> Found | Busy | None:
-        """Remove the next free item from the stock, and return it. Return None if there is none."""
+        """Remove the next ready item, and return it. Return None if there is none."""
         if self._reading is None:
             if len(self._retries.ranks) + len(self._delayed.ranks) < _DELAYED_MIN and self._delayed_until != END:
                 self._reading = self._read_delayed()

@@ -53,7 +53,7 @@ class Producers:
     size_bytes: int = 0
     keys: int = 0
     """With `size_bytes`, the most that the puts on their way can add."""
-    line: OrderedDict[RoomCheck, None] = field(factory=OrderedDict)
+    line: OrderedDict[QuotaCheck, None] = field(factory=OrderedDict)
     """The puts that take turns. The first has the turn."""
 
 
@@ -74,7 +74,7 @@ def passes_for_worker(then: Sequence[Operation]) -> bool:
 
 
 @define(eq=False)
-class RoomCheck:
+class QuotaCheck:
     """Decides whether one put has room. Keep its `with` block open until the put is answered."""
 
     producers: Producers
@@ -83,7 +83,7 @@ class RoomCheck:
     _turn: AwaitWake = field(factory=AwaitWake)
     _races: int = 0
 
-    def __enter__(self) -> RoomCheck:
+    def __enter__(self) -> QuotaCheck:
         return self
 
     def __exit__(

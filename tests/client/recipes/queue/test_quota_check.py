@@ -9,7 +9,7 @@ import trio
 import coord
 from coord import op
 from coord.client.core.namespace import Namespace
-from coord.client.recipes.queue import room
+from coord.client.recipes.queue import quota_check
 from coord.errors import CoordError, PermissionDenied, QuotaExceeded
 from coord.limits import QUOTA_ALLOWANCE_BYTES_MIN
 from coord.protocol.features import QUOTAS
@@ -168,8 +168,8 @@ def test_a_crowd_of_clients_leaves_the_allowance(size, beyond):
 
 @pytest.mark.parametrize(("size", "writes_sent"), [(4000, 4), (5000, 1), (400, 1)])
 def test_other_producers_cannot_starve_a_put(monkeypatch, size, writes_sent):
-    monkeypatch.setattr(room, "CROWD", 3)
-    monkeypatch.setattr(room, "QUOTA_ALLOWANCE_BYTES_MIN", 0)
+    monkeypatch.setattr(quota_check, "CROWD", 3)
+    monkeypatch.setattr(quota_check, "QUOTA_ALLOWANCE_BYTES_MIN", 0)
 
     async def scenario(node, _, opened):
         def come_first(guard, code, arguments):
@@ -275,7 +275,7 @@ def test_puts_that_wait_for_their_turn_end_together_and_leave_the_line(end):
             async with trio.open_nursery() as nursery:
                 for _ in range(20):
                     nursery.start_soon(put)
-        producers = opened[0]._driver.recipe_states[room.Producers]
+        producers = opened[0]._driver.recipe_states[quota_check.Producers]
         assert (producers.size_bytes, producers.keys, producers.line) == (0, 0, {})
 
     run_scenario(scenario)
@@ -283,6 +283,6 @@ def test_puts_that_wait_for_their_turn_end_together_and_leave_the_line(end):
 
 def test_a_forked_child_waits_for_no_put_of_its_parent():
     states, parent, child = {}, object(), object()
-    first = room.producers_of(states, parent)
-    assert room.producers_of(states, parent) is first
-    assert room.producers_of(states, child) is not first
+    first = quota_check.producers_of(states, parent)
+    assert quota_check.producers_of(states, parent) is first
+    assert quota_check.producers_of(states, child) is not first

@@ -39,7 +39,7 @@ _ITEM_OF: Final = {RECORDS: b"", HELD_RECORD: HELD_ITEM}
 
 
 @define(eq=False, repr=False)
-class PlaceTable(Table):
+class ItemLookup(Table):
     """The callers that look for items of the queue whose prefix is `key`."""
 
     _callers: OrderedDict[Caller, None] = field(factory=OrderedDict)
