@@ -23,7 +23,7 @@ MUTANTS: Final = (
     _mutant(
         "accept a changed incarnation",
         "S1",
-        ("coord.node.identity.hello_check", "    if boot_id[0] != expected and", "    if False and"),
+        ("coord.node.identity.hello_check", "    if incarnation != expected and", "    if False and"),
         setting="a_wiped_member_votes",
         seeds_max=5,
     ),

@@ -164,7 +164,13 @@ MUTANTS: Final = (
     Mutant(
         "never count a rolled-back member",
         "S35",
-        (Patch("coord.node.eligibility.rejoin", "            self._count_all(True)\n", "            pass\n"),),
+        (
+            Patch(
+                "coord.node.eligibility.rejoin",
+                "            self._count_all(counts_rolled_back=True)\n",
+                "            pass\n",
+            ),
+        ),
         SEEDS_MAX,
         setting="two_rollbacks_are_detected_by_different_members",
     ),

@@ -63,7 +63,7 @@ GLOBAL_FLAGS: Final = (
     Flag(
         "follow-members",
         "Let long-running commands that use a profile also connect to members that the profile does not list.",
-        True,
+        default=True,
     ),
     Flag(
         "command-timeout",

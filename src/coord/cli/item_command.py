@@ -97,7 +97,7 @@ class ItemCommand:
                 if not error.stop_signal:
                     raise
                 # Stopping a whole service often hits a guardian that is just starting. That is no fault of this host.
-                return CommandExit(-error.stop_signal, False, error.stop_signal)
+                return CommandExit(-error.stop_signal, was_terminated=False, stop_signal=error.stop_signal)
 
 
 def _held(item: BlockingItem) -> HeldWork:

@@ -14,7 +14,7 @@ def new_bare_prefixes(user: User, state: State) -> Iterator[tuple[str, str]]:
     """Yield the setting and an error for each bare prefix on which `user` would get a right that it lacks today."""
     roles = [state.roles.get(name, {}) for name in state.users.get(user.name, StoredUser()).roles]
     for prefix, allows in user.grants.items():
-        held = {role.get(interval(prefix, True, None)) for role in roles}
+        held = {role.get(interval(prefix, prefix=True)) for role in roles}
         if is_bare(prefix) and held.isdisjoint({allows, PermissionType.READWRITE}):
             setting = "read-prefix" if allows is PermissionType.READ else "prefix"
             why = why_not_bare(prefix, "prefix")

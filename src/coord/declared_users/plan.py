@@ -198,7 +198,7 @@ def _quota_removals(declared: Declaration, state: State, unused_roles: list[str]
     after |= {user.name: _wanted(user) for user in declared.users.values() if user.has_own_role}
     abandoned = set[tuple[bytes, bytes]]().union(*state.roles.values()).difference(*after.values())
     for prefix in state.quotas:
-        if declared.quotas.get(prefix) == NO_QUOTA or interval(prefix, True, None) in abandoned:
+        if declared.quotas.get(prefix) == NO_QUOTA or interval(prefix, prefix=True) in abandoned:
             yield Change(f"quota {_key_text(prefix)}", "remove", partial(BlockingClient.quota_remove, prefix=prefix))
 
 
@@ -207,7 +207,7 @@ def _stored(user: User, state: State) -> StoredUser:
 
 
 def _wanted(user: User) -> Permissions:
-    return {interval(prefix, True, None): allows for prefix, allows in user.grants.items()}
+    return {interval(prefix, prefix=True): allows for prefix, allows in user.grants.items()}
 
 
 def _revoked(user: User, state: State) -> Permissions:
@@ -222,7 +222,7 @@ def _set_limit(user: str, name: str, limit: int, client: BlockingClient) -> None
 
 
 def _permission_text(key: bytes, end: bytes, allows: PermissionType) -> str:
-    if (key, end) == interval(key, True, None):
+    if (key, end) == interval(key, prefix=True):
         keys = f"the prefix {_key_text(key)}"
     else:
         keys = f"the keys from {_key_text(key)} to {_key_text(end)}" if end else f"the key {_key_text(key)}"

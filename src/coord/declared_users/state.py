@@ -62,6 +62,7 @@ def _user(client: BlockingClient, name: str) -> StoredUser:
     # password is accepted while authentication is off, and a failed login would throttle that user's programs on this
     # host.
     def parse(_: object, wire: Any) -> StoredUser:
-        return StoredUser(frozenset(wire[0]), wire[1], wire[2], Limits(*wire[3][: len(Limits._fields)]))
+        roles, password_hash, has_old_password, limits, *_ = wire
+        return StoredUser(frozenset(roles), password_hash, has_old_password, Limits(*limits[: len(Limits._fields)]))
 
-    return for_commands.send(client, Request(False, Method.USER_DETAILS, [name], parse))
+    return for_commands.send(client, Request(Method.USER_DETAILS, [name], parse))

@@ -72,5 +72,5 @@ def _bounded(value: object, is_item: bool = False) -> object:
     if isinstance(value, str):
         return value[:TEXT_MAX]
     if isinstance(value, list) and not is_item:
-        return [_bounded(item, True) for item in value[: LIST_ITEMS_SHOWN + 1]]
+        return [_bounded(item, is_item=True) for item in value[: LIST_ITEMS_SHOWN + 1]]
     return value if isinstance(value, float) and isfinite(value) else None

@@ -80,9 +80,9 @@ class ClusterState:
             backend.put_row(Table.ALARMS, _ALARM_KEY.pack(member, alarm), b"")
         else:
             changed = [
-                raised
-                for raised in sorted(self.alarms)
-                if member in (0, raised[0]) and alarm in (AlarmType.NONE, raised[1])
+                (of_member, kind)
+                for of_member, kind in sorted(self.alarms)
+                if member in (0, of_member) and alarm in (AlarmType.NONE, kind)
             ]
             for cleared in changed:
                 self.alarms.discard(cleared)

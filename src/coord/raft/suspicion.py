@@ -111,7 +111,7 @@ class Suspicion:
             state.note("raft.leader.suspected", leader=self.suspect, ticks=silent_ticks)
             last = state.log.last_index, state.log.last_term
             for voter in sorted(state.configuration.all_voters - {state.member_id, self.suspect}):
-                state.messages.append(VoteRequest(state.member_id, voter, state.term + 1, *last, True, False))
+                state.messages.append(VoteRequest(state.member_id, voter, state.term + 1, *last, is_pre=True))
 
     def agrees(self, voter: int, silent_ticks: int) -> None:
         """Record that `voter` has stopped hearing the leader too, as shown by its requesting or granting a pre-vote."""

@@ -132,7 +132,7 @@ def test_one_node_exposes_a_report_and_all_hear_of_the_last(tmp_path: Path, monk
         assert [report_of(node)[1] for node in cluster.running] == [0, 0]
 
         # The nodes refuse the report.
-        monkeypatch.setattr("coord.client.requests.backup_report", lambda _: Request(False, 999, [], print))
+        monkeypatch.setattr("coord.client.requests.backup_report", lambda _: Request(999, [], print))
         for interval, problem in (("1h", "it could not be reported"), ("never", "some members could not be told")):
             warning = save_backup(cluster.endpoints, tmp_path / interval, interval)
             assert warning.startswith(f"Warning: the backup is saved, but {problem}")

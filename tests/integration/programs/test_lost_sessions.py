@@ -84,7 +84,7 @@ def test_a_paused_and_a_blocked_holder_tell_the_node_before_they_exit(node: Node
 
 
 def report(client: coord.BlockingClient, *arguments: Any) -> None:
-    client._driver.send(Request(False, Method.SESSION_LOST, list(arguments), lambda _, wire: wire), TIMEOUT_S)
+    client._driver.send(Request(Method.SESSION_LOST, list(arguments), lambda _, wire: wire), TIMEOUT_S)
 
 
 def test_a_member_without_a_quorum_takes_a_report_and_checks_it(make_cluster: MakeCluster) -> None:

@@ -53,7 +53,7 @@ class NativeApi:
         is_write = code not in (Method.RANGE, Method.LEASE_KEEP_ALIVE)
         try:
             return self.client._driver.send(
-                Request(is_write, code, arguments, lambda at, result: (at.revision, result)), None
+                Request(code, arguments, lambda at, result: (at.revision, result), is_write=is_write), None
             )
         except ConnectionFailed as error:
             raise Unavailable(str(error)) from None

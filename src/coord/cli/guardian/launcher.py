@@ -261,7 +261,7 @@ class GuardedCommand:
         return GuardianFailed(self._command, f"{process.__file__} {how}", -code if -code in process.STOP_SIGNALS else 0)
 
     def _finish(self) -> None:
-        process.set_subreaper(False)
+        process.set_subreaper(is_on=False)
         with self._send_lock:
             self._is_over = True
             os.close(self._control)
@@ -269,7 +269,7 @@ class GuardedCommand:
     def _start(self, words: list[str], pipes: Sequence[int]) -> subprocess.Popen[bytes]:
         # Become a subreaper, so that this process inherits the command's processes if the guardian is killed. Remember
         # the descendants that already exist, so that they are not killed along with those orphans.
-        self._others = {one.pid for one in process.descendants()} if process.set_subreaper(True) else None
+        self._others = {one.pid for one in process.descendants()} if process.set_subreaper(is_on=True) else None
         for number in pipes:
             os.set_inheritable(number, True)
         return subprocess.Popen(

@@ -275,7 +275,7 @@ class Job:
     def __init__(self, relay: ErrorRelay | None) -> None:
         self.relay = relay
         self.pid = 0
-        self._is_subreaper = set_subreaper(True)
+        self._is_subreaper = set_subreaper(is_on=True)
         self._terminal = open_terminal()
         self._callers_group = os.getpgid(os.getppid())
         self._is_stopped = False

@@ -45,4 +45,4 @@ def request(after_seq: int, boot: int) -> Request[EventsResponse]:
     `boot` says which start of the node that number belongs to.
     """
     arguments = [integer(after_seq), integer(boot)]
-    return Request(False, Method.EVENTS, arguments, lambda header, wire: from_items(EventsResponse, header, *wire))
+    return Request(Method.EVENTS, arguments, lambda header, wire: from_items(EventsResponse, header, *wire))

@@ -92,28 +92,31 @@ def connections(sort: str, limit: int, reverse: bool) -> Request[ConnectionsResp
     """Ask one node for the connections of all members."""
 
     def parse(header: Header, wire: Any) -> ConnectionsResponse:
-        found = [Connection(*row[: len(Connection._fields)]) for row in wire[0]]
-        return ConnectionsResponse(header, found, wire[1], {row[0]: row[1] for row in wire[2]})
+        rows, count, silent, *_ = wire
+        found = [Connection(*row[: len(Connection._fields)]) for row in rows]
+        return ConnectionsResponse(header, found, count, {name: why for name, why, *_ in silent})
 
-    return Request(False, Method.CONNECTIONS, [sort, integer(limit), bool(reverse)], parse)
+    return Request(Method.CONNECTIONS, [sort, integer(limit), bool(reverse)], parse)
 
 
 def disk_usage(prefix: Key, depth: int, limit: int, serializable: bool) -> Request[DiskUsageResponse]:
     """Ask for keys and bytes by prefix."""
 
     def parse(header: Header, wire: Any) -> DiskUsageResponse:
-        total, *rows = [from_items(Usage, row[0], UsageKind(row[1]), *row[2:]) for row in (wire[0], *wire[1])]
-        return DiskUsageResponse(header, total, rows, wire[2])
+        whole, parts, left_out, *_ = wire
+        total, *rows = [from_items(Usage, name, UsageKind(kind), *counts) for name, kind, *counts in (whole, *parts)]
+        return DiskUsageResponse(header, total, rows, left_out)
 
     arguments = [key_bytes(prefix), integer(depth), integer(limit), bool(serializable)]
-    return Request(False, Method.DISK_USAGE, arguments, parse)
+    return Request(Method.DISK_USAGE, arguments, parse)
 
 
 def key_list(prefix: Key, start: Key, limit: int, search: Key, serializable: bool) -> Request[KeyListResponse]:
     """Ask for one page of the keys and folders directly below `prefix`, or of the keys that match `search`."""
 
     def parse(header: Header, wire: Any) -> KeyListResponse:
-        return KeyListResponse(header, [from_items(ListedKey, *row) for row in wire[0]], wire[1])
+        rows, next_key, *_ = wire
+        return KeyListResponse(header, [from_items(ListedKey, *row) for row in rows], next_key)
 
     arguments = [key_bytes(prefix), key_bytes(start), integer(limit), key_bytes(search), bool(serializable)]
-    return Request(False, Method.KEY_LIST, arguments, parse)
+    return Request(Method.KEY_LIST, arguments, parse)

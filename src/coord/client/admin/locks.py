@@ -126,7 +126,7 @@ class ServicesResponse:
 
 def locks(prefix: Key, lease: int = 0) -> Request[LocksResponse]:
     """Ask for the locks whose names begin with `prefix`."""
-    return Request(False, Method.LOCKS, [_prefix(prefix), integer(lease)], _locks)
+    return Request(Method.LOCKS, [_prefix(prefix), integer(lease)], _locks)
 
 
 def holder(name: Key) -> Request[LockRequest | None]:
@@ -141,7 +141,7 @@ def holder(name: Key) -> Request[LockRequest | None]:
         contenders = [one for lock in named for one in (*lock.holders, *lock.waiters)]
         return min(contenders, key=lambda one: one.fence, default=None)
 
-    return Request(False, Method.LOCKS, [exact, 0, _LOCKS_OF_A_NAME], oldest)
+    return Request(Method.LOCKS, [exact, 0, _LOCKS_OF_A_NAME], oldest)
 
 
 def break_lock(holder: LockRequest) -> Request[LeaseRevokeResponse]:
@@ -151,7 +151,7 @@ def break_lock(holder: LockRequest) -> Request[LeaseRevokeResponse]:
 
 def services(prefix: Key) -> Request[ServicesResponse]:
     """Ask for the services whose names begin with `prefix`."""
-    return Request(False, Method.SERVICES, [_prefix(prefix)], _services)
+    return Request(Method.SERVICES, [_prefix(prefix)], _services)
 
 
 def _prefix(prefix: Key) -> bytes:
@@ -159,25 +159,32 @@ def _prefix(prefix: Key) -> bytes:
 
 
 def _lease(wire: Any) -> LeaseStatus:
-    return LeaseStatus(wire[0], wire[1], wire[2], Holder.from_wire(wire[3]))
+    lease, ttl_s, granted_ttl_s, holder, *_ = wire
+    return LeaseStatus(lease, ttl_s, granted_ttl_s, Holder.from_wire(holder))
 
 
 def _requests(wire: Any) -> list[LockRequest]:
-    return [from_items(LockRequest, one[0], one[1], one[2], one[3], _lease(one[4]), *one[5:]) for one in wire]
+    return [
+        from_items(LockRequest, key, fence, since_ms, value, _lease(lease), *rest)
+        for key, fence, since_ms, value, lease, *rest in wire
+    ]
 
 
 def _locks(header: Header, wire: Any) -> LocksResponse:
+    rows, *rest = wire
     found = [
-        from_items(LockStatus, one[0], one[1], one[2], _requests(one[3]), _requests(one[4]), *one[5:])
-        for one in wire[0]
+        from_items(LockStatus, name, kind, permits, _requests(holders), _requests(waiters), *counts)
+        for name, kind, permits, holders, waiters, *counts in rows
     ]
-    return from_items(LocksResponse, header, found, *wire[1:])
+    return from_items(LocksResponse, header, found, *rest)
 
 
 def _instance(wire: Any) -> InstanceStatus:
-    return InstanceStatus(wire[0], json.loads(wire[1]) if wire[1] else None, _lease(wire[2]))
+    address, metadata, lease, *_ = wire
+    return InstanceStatus(address, json.loads(metadata) if metadata else None, _lease(lease))
 
 
 def _services(header: Header, wire: Any) -> ServicesResponse:
-    found = [ServiceStatus(one[0], list(map(_instance, one[1])), one[2]) for one in wire[0]]
-    return ServicesResponse(header, found, wire[1])
+    rows, more, *_ = wire
+    found = [ServiceStatus(name, list(map(_instance, instances)), count) for name, instances, count, *_ in rows]
+    return ServicesResponse(header, found, more)

@@ -89,7 +89,7 @@ class OverviewResponse:
 
 def request(with_series: bool) -> Request[OverviewResponse]:
     """Ask one node for the health of all members."""
-    return Request(False, Method.OVERVIEW, [bool(with_series)], _response)
+    return Request(Method.OVERVIEW, [bool(with_series)], _response)
 
 
 def _response(header: Header, wire: Any) -> OverviewResponse:
@@ -101,8 +101,8 @@ def _response(header: Header, wire: Any) -> OverviewResponse:
         may_fail,
         node,
         [from_items(MemberOverview, *row) for row in members],
-        [(row[0], row[1]) for row in alarms],
-        [(row[0], row[1]) for row in warnings],
+        [(member, alarm) for member, alarm, *_ in alarms],
+        [(member, text) for member, text, *_ in warnings],
         backup_age_s,
         requests_per_s,
         series and from_items(Series, *series),

@@ -54,14 +54,19 @@ def quota_remove(prefix: Key) -> Request[None]:
 
 
 def _change(prefix: Key, bytes_max: int, keys_max: int) -> Request[None]:
-    return Request(True, Op.QUOTA_SET, [key_bytes(prefix), int(bytes_max), int(keys_max)], lambda _header, _wire: None)
+    return Request(
+        Op.QUOTA_SET, [key_bytes(prefix), int(bytes_max), int(keys_max)], lambda _header, _wire: None, is_write=True
+    )
 
 
 def quota_list(serializable: bool) -> Request[QuotaListResponse]:
     """Ask for the quotas that the user may see."""
 
     def parse(header: Header, wire: Any) -> QuotaListResponse:
-        quotas = [Quota(row[0], row[1], row[2], row[3] or None, row[4] or None, row[5]) for row in wire]
+        quotas = [
+            Quota(prefix, size_bytes, keys, bytes_max or None, keys_max or None, is_counting)
+            for prefix, size_bytes, keys, bytes_max, keys_max, is_counting, *_ in wire
+        ]
         return QuotaListResponse(header, quotas)
 
-    return Request(False, Method.QUOTA_LIST, [bool(serializable)], parse)
+    return Request(Method.QUOTA_LIST, [bool(serializable)], parse)

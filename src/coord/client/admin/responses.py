@@ -293,4 +293,4 @@ def describe_alarms(found: Sequence[Alarm]) -> str:
 
 def alarms(wire: Sequence[Sequence[Any]]) -> list[Alarm]:
     """Decode a list of alarms."""
-    return [Alarm(item[0], AlarmType(item[1])) for item in wire]
+    return [Alarm(member, AlarmType(alarm)) for member, alarm, *_ in wire]

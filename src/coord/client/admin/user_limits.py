@@ -64,10 +64,11 @@ def limit_use(name: str) -> Request[LimitUseResponse]:
     """Ask one node how much of their limits users are consuming across all members."""
 
     def parse(header: Header, wire: Any) -> LimitUseResponse:
-        found = [LimitUse(*row[: len(LimitUse._fields)]) for row in wire[0]]
-        return LimitUseResponse(header, found, {row[0]: row[1] for row in wire[1]})
+        rows, silent, *_ = wire
+        found = [LimitUse(*row[: len(LimitUse._fields)]) for row in rows]
+        return LimitUseResponse(header, found, {member: why for member, why, *_ in silent})
 
-    return Request(False, Method.LIMIT_USE, [name], parse)
+    return Request(Method.LIMIT_USE, [name], parse)
 
 
 def close_clients(user: str, address: str) -> Request[CloseClientsResponse]:
@@ -77,13 +78,12 @@ def close_clients(user: str, address: str) -> Request[CloseClientsResponse]:
     """
 
     def parse(header: Header, wire: Any) -> CloseClientsResponse:
-        return CloseClientsResponse(header, wire[0], {row[0]: row[1] for row in wire[1]})
+        closed, silent, *_ = wire
+        return CloseClientsResponse(header, closed, {member: why for member, why, *_ in silent})
 
-    return Request(False, Method.CLIENT_CLOSE, [user, address], parse)
+    return Request(Method.CLIENT_CLOSE, [user, address], parse)
 
 
 def user_leases(name: str) -> Request[UserLeasesResponse]:
     """Ask for the leases of a user."""
-    return Request(
-        False, Method.USER_LEASES, [name], lambda header, wire: from_items(UserLeasesResponse, header, *wire)
-    )
+    return Request(Method.USER_LEASES, [name], lambda header, wire: from_items(UserLeasesResponse, header, *wire))

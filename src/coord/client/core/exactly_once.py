@@ -147,7 +147,14 @@ class Sequencer:
         # The registration has no deadline: it is retried while writes wait for it. It sends the node the first write's
         # timeout, so that a refusal arrives before that write times out.
         self._registration = Call(
-            self.next_id(), True, _REGISTER, (), first.timeout_ms, NEVER, None, attempt_timeout_s=ATTEMPT_TIMEOUT_S_MAX
+            self.next_id(),
+            is_write=True,
+            code=_REGISTER,
+            arguments=(),
+            timeout_ms=first.timeout_ms,
+            deadline=NEVER,
+            waiter=None,
+            attempt_timeout_s=ATTEMPT_TIMEOUT_S_MAX,
         )
         self._registration.attempt_deadline = first.attempt_deadline
         self.send(self._registration)

@@ -38,13 +38,13 @@ class Hand:
         self.is_open = True
         hold_ms = round(min(max(least_s, _SPARE * took_s), DEAL_HOLD_S_MAX) * 1000)
         arguments = [int(wanted), self.number, keys, others, hold_ms, self.is_warned]
-        return Request(False, _DEAL, arguments, _as_it_is, lock_wait=LockWait())
+        return Request(_DEAL, arguments, _as_it_is, lock_wait=LockWait())
 
     def give_back(self) -> None:
         """Tell the leader that this caller will not use what it was dealt, so that the next one need not wait."""
         if self.is_open:
             self.is_open = False
-            self.post(Request(False, _DEAL, [int(Wanted.NOTHING), self.number, [], [], 0], _as_it_is))
+            self.post(Request(_DEAL, [int(Wanted.NOTHING), self.number, [], [], 0], _as_it_is))
 
 
 def _as_it_is(header: Header, wire: list[Any]) -> list[Any]:

@@ -46,6 +46,14 @@ def linearizable_check(call_id: int) -> Call:
     It lists the members, which every user may do. It has no deadline, so it outlasts any outage.
     """
     arguments: list[Any] = [True]
-    call = Call(call_id, False, _MEMBER_LIST, arguments, REQUEST_TIMEOUT_MS_DEFAULT, NEVER, None)
+    call = Call(
+        call_id,
+        is_write=False,
+        code=_MEMBER_LIST,
+        arguments=arguments,
+        timeout_ms=REQUEST_TIMEOUT_MS_DEFAULT,
+        deadline=NEVER,
+        waiter=None,
+    )
     call.attempt_timeout_s = ATTEMPT_TIMEOUT_S_MAX
     return call

@@ -218,7 +218,14 @@ class Subscriptions:
             subscription.rollbacks = self.rollbacks
         arguments = subscription.state.create_arguments()
         subscription.call = Call(
-            self.core.next_id(), False, _CREATE, arguments, REQUEST_TIMEOUT_MS_DEFAULT, NEVER, None, subscription
+            self.core.next_id(),
+            is_write=False,
+            code=_CREATE,
+            arguments=arguments,
+            timeout_ms=REQUEST_TIMEOUT_MS_DEFAULT,
+            deadline=NEVER,
+            waiter=None,
+            subscription=subscription,
         )
         subscription.call.attempt_timeout_s = ATTEMPT_TIMEOUT_S_MAX
         return subscription.call

@@ -196,7 +196,7 @@ class Worker(Contender):
         """Join the group, by putting this worker's membership key and its list of names."""
         lease = self.lease_deadline.lease
         puts = [op.put(self.key, self.value, lease=lease), op.put(self._list_key, self._own_list, lease=lease)]
-        yield from self.put(requests.txn([], puts, []), False)
+        yield from self.put(requests.txn([], puts, []), tries_once=False)
         if not (own := (yield from call_until_lost(self, requests.range_(self.key, {}, 0))).answer.kvs):
             raise self.key_deleted()
         self.create_revision = own[0].create_revision

@@ -242,7 +242,7 @@ class Portal:
         # thread runs the posted functions once more after it is marked as ended. But if the call already has a result,
         # keep that: the thread may have sent a write just before it ended, and only the call's own error says so.
         if not self.is_running:
-            if not waiting.has_ended.acquire(False):
+            if not waiting.has_ended.acquire(blocking=False):
                 raise self._closed()
             waiting.has_ended.release()
 

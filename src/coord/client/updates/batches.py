@@ -50,7 +50,9 @@ class Share[Result]:
         finally:
             batch.remove(self)
         if self.outcome is None:
-            raise timed_out(self.timeout, True, None) if self.may_be_applied else too_late(driver, self.timeout)
+            if self.may_be_applied:
+                raise timed_out(self.timeout, is_in_doubt=True, refusal=None)
+            raise too_late(driver, self.timeout)
         if isinstance(self.outcome, Exception):
             raise self.outcome
         return self.outcome

@@ -228,7 +228,7 @@ def _markers() -> Steps[list[tuple[bytes, Entry, int]]]:
     found = []
     start = b""
     while True:
-        page = (yield from call(listings.key_list(b"", start, _PAGE, MARKER, False))).answer
+        page = (yield from call(listings.key_list(b"", start, _PAGE, MARKER, serializable=False))).answer
         found += [(one.name, entry, one.mod_revision) for one in page.items for entry in declared_by(one.name)]
         if not (start := page.next):
             return found + (yield from _indexed_jobs({entry.name for _, entry, _ in found if entry.kind == JOB}))

@@ -109,7 +109,7 @@ def _read_short(rule: ItemRule, ranges: list[_Range]) -> Steps[list[RangeRespons
     parts = [whole.kvs[bisect_left(names, start) : bisect_left(names, end)] for start, end, _ in ranges]
     yield from rule.learn(whole.kvs)
     waiting = list(filter(rule.is_item, whole.kvs[: bisect_left(names, DELAYED)]))
-    return [RangeResponse(whole.header, kvs, False, len(kvs)) for kvs in (*parts, waiting)]
+    return [RangeResponse(whole.header, kvs, more=False, count=len(kvs)) for kvs in (*parts, waiting)]
 
 
 def _read_with_waiting(rule: ItemRule, ranges: list[_Range], now_s: float) -> Steps[list[RangeResponse]]:

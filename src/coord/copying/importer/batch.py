@@ -91,9 +91,10 @@ class Batch:
 
     def put(self, item: Item) -> None:
         """Put a key."""
+        key, value, lease = item
         # The key counts twice, because the transaction also has a compare on it.
-        size_bytes = 2 * (len(self._client.namespace.encode()) + len(item[0])) + len(item[1])
-        lock = prefix_of(item[0]) if is_named_after(item[0], item[2]) else None
+        size_bytes = 2 * (len(self._client.namespace.encode()) + len(key)) + len(value)
+        lock = prefix_of(key) if is_named_after(key, lease) else None
         # Upload the pending puts if they are too many or too large, or already include a key of the same lock. Two keys
         # of one lock with the same create revision would both be first in line (S25).
         if len(self._puts) == _WHOLE or self._size_bytes + size_bytes > _WHOLE_BYTES or lock in self._locks:
@@ -238,7 +239,7 @@ def _wait(client: BlockingClient, lease: int, parts: int = 0) -> None:
 
 
 def _call(client: BlockingClient, op: Op, arguments: list[Any]) -> Any:
-    return for_commands.send(client, Request(True, op, arguments, lambda _, wire: wire))
+    return for_commands.send(client, Request(op, arguments, lambda _, wire: wire, is_write=True))
 
 
 def _parts(puts: list[Item]) -> Iterator[list[list[Any]]]:

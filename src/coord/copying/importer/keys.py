@@ -151,7 +151,8 @@ def _portions(items: Iterable[Item]) -> Iterator[list[Item]]:
     size_bytes = 0
     for item in items:
         some.append(item)
-        size_bytes += _ITEM_BYTES + len(item[0]) + len(item[1])
+        key, value, _ = item
+        size_bytes += _ITEM_BYTES + len(key) + len(value)
         if size_bytes >= _COMPARED_BYTES:
             yield some
             some, size_bytes = [], 0

@@ -39,7 +39,7 @@ def key_status(client: BlockingClient) -> KeyStatus | None:
     That is the case if it was configured with an externally issued certificate.
     """
     try:
-        request = Request(False, Method.KEY_STATUS, [], lambda _, wire: from_items(KeyStatus, *wire))
+        request = Request(Method.KEY_STATUS, [], lambda _, wire: from_items(KeyStatus, *wire))
         return for_commands.send(client, request)
     except Unimplemented:
         return None
@@ -68,7 +68,7 @@ def is_key_refused(error: Exception) -> bool:
 
 def require_keys(client: BlockingClient) -> None:
     """Make the cluster reject all certificates whose keys are not registered. This is idempotent."""
-    for_commands.send(client, Request(False, Method.REQUIRE_KEYS, [], lambda *_: None))
+    for_commands.send(client, Request(Method.REQUIRE_KEYS, [], lambda *_: None))
 
 
 def set_user_key(client: BlockingClient, user: str, key: bytes, *, is_registered: bool) -> AuthResponse:

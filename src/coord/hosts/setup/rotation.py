@@ -91,7 +91,7 @@ def settled(client: BlockingClient, wait_s: float, after: int = -1) -> CaStatus:
 def take_step(client: BlockingClient, status: CaStatus, wait_s: float) -> CaStatus:
     """Start a CA rotation or advance it by one step, and wait until all reachable members have caught up."""
     try:
-        for_commands.send(client, Request(False, Method.CA_STEP, list(status.rank), lambda *_: None))
+        for_commands.send(client, Request(Method.CA_STEP, list(status.rank), lambda *_: None))
     except Unavailable, OutcomeUnknown:
         # The step may have been taken anyway, by an attempt whose response was lost or by another command. Fail only if
         # it was not.
@@ -102,10 +102,11 @@ def take_step(client: BlockingClient, status: CaStatus, wait_s: float) -> CaStat
 
 def _status(client: BlockingClient) -> CaStatus:
     def read(_: object, wire: Any) -> CaStatus:
-        return CaStatus(wire[0], wire[1], [from_items(MemberCa, *row) for row in wire[2]])
+        own, for_clients, members, *_ = wire
+        return CaStatus(own, for_clients, [from_items(MemberCa, *row) for row in members])
 
     with suppress(Unimplemented):
-        return for_commands.send(client, Request(False, Method.CA_STATUS, [], read))
+        return for_commands.send(client, Request(Method.CA_STATUS, [], read))
     text = "this command works only on clusters created by 'coord init'"
     raise CommandError(
         text,

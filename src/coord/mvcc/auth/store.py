@@ -520,7 +520,7 @@ class AuthStore:
     def forget_keys(self) -> Steps[None]:
         """Drop all users' registered certificate keys, for a downgrade to a release that cannot read them."""
         for name in [name for name, user in self.users.items() if user.keys]:
-            self._set_key(name, b"", False)
+            self._set_key(name, b"", is_registered=False)
             if self.budget.should_yield(1):
                 yield
 

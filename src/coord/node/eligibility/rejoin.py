@@ -143,7 +143,7 @@ class Rejoin(Part):
         self.raft.report_unreachable(member)
         if not self._are_all_voters_reachable():
             self._stuck_since = None
-            self._count_all(False)
+            self._count_all(counts_rolled_back=False)
 
     def on_link_broken(self, member: int) -> None:
         """Persist and broadcast what a member has acknowledged, because the link to that member just broke.
@@ -216,7 +216,7 @@ class Rejoin(Part):
         elif self._stuck_since is None:
             self._stuck_since = now
         elif now - self._stuck_since >= _LEADERLESS_TIMEOUTS * self.options.election_s:
-            self._count_all(True)
+            self._count_all(counts_rolled_back=True)
         if self.counts_rolled_back and self.is_rejoining:
             # This member may have the longest log and win the election, in which case it must publish its own new
             # incarnation.

@@ -51,8 +51,8 @@ class Connections(Part):
 
         def merge(answers: list[Answer]) -> list[Any]:
             results = [answer.result for answer in answers if not answer.problem]
-            found = [Connection(*row[: len(Connection._fields)]) for result in results for row in result[0]]
-            count = sum(result[1] for result in results)
+            found = [Connection(*row[: len(Connection._fields)]) for rows, *_ in results for row in rows]
+            count = sum(of_member for _, of_member, *_ in results)
             if not sees_all and any(one.user != login.name for one in found):
                 # Filter again here, because a lagging member may not know yet that this user has lost the role `root`,
                 # and may have returned other users' connections.

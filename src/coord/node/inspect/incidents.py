@@ -277,7 +277,7 @@ class Incidents:
         self._read = explainer.read
         self._unseen = explainer.unseen
         self._besides = b"".join(
-            encode([_to_wire(one, False) for one in others[-INCIDENTS_MAX:]])
+            encode([_to_wire(one, has_evidence=False) for one in others[-INCIDENTS_MAX:]])
             for others in (explainer.changes, explainer.warnings)
         )
 

@@ -329,15 +329,17 @@ class MembershipManager(Part):
         That function is called once the change is applied.
         """
         if method == Method.MEMBER_ADD:
-            is_learner = len(arguments) > 1 and arguments[1]
-            changed, member = conf_change.add(view, arguments[0], is_learner, self.new_id)
+            peer_urls, is_learner, *_ = *arguments, False
+            changed, member = conf_change.add(view, peer_urls, is_learner, self.new_id)
             return changed, lambda: [self.listing.to_wire(member), self._members()]
         if method == Method.MEMBER_REMOVE:
-            if not arguments[0] or not all(type(item) is int for item in arguments[0]):
+            ids = arguments[0]
+            if not ids or not all(type(item) is int for item in ids):
                 raise InvalidArgument("coord: member-remove requires a list of one or more member ids")
-            return conf_change.remove(view, arguments[0]), self._members
+            return conf_change.remove(view, ids), self._members
         if method == Method.MEMBER_UPDATE:
-            return conf_change.update(view, arguments[0], arguments[1]), self._members
+            member_id, peer_urls, *_ = arguments
+            return conf_change.update(view, member_id, peer_urls), self._members
         if method == Method.MEMBER_KEY:
             return conf_change.register_key(view, *arguments), lambda: None
         if method == Method.REQUIRE_KEYS:

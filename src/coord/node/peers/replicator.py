@@ -178,7 +178,7 @@ class Replicator:
                     self._owner.log("peer.task.failed", member=self.member, name=self.name, error=error)
         if self.scope.cancelled_caught:
             self._owner.handler.report_unreachable(self.member)
-            self._owner.handler.link_broken(self.member, False)
+            self._owner.handler.link_broken(self.member, is_refused=False)
 
     def _is_checking(self, at: float) -> bool:
         """Return whether a dial at the time `at` is so soon after a break that a refusal shows a dead process (S10)."""
@@ -247,7 +247,7 @@ class Replicator:
             reason=end.reason,
             silent_ms=end.silent_ms,
         )
-        self._owner.handler.link_broken(self.member, False)
+        self._owner.handler.link_broken(self.member, is_refused=False)
 
     def _why_closed(self) -> str:
         """Return the close reason for a link that this node ends.
@@ -267,7 +267,7 @@ class Replicator:
         if error.is_refused and self._is_checking(self._dialed_at):
             self._is_gone = True
             self._owner.log("peer.process.gone", member=self.member, name=self.name, error=str(error))
-            self._owner.handler.link_broken(self.member, True)
+            self._owner.handler.link_broken(self.member, is_refused=True)
         self._failures.record(now)
         self.refused_with = error.refusal.code if isinstance(error, HelloRefused) else None
         if isinstance(error, HelloRefused):

@@ -29,7 +29,7 @@ class ApplyLag:
     pause_s_max: float
     lag_s_max: float
     confirmed_index: int = 0
-    progress: LogProgress = field(factory=lambda: LogProgress(0, 0, 0, False))
+    progress: LogProgress = field(factory=lambda: LogProgress(0, 0, 0, is_leader=False))
     _counted_s: float = 0.0
     _excused_s: float = 0.0
     _unapplied: deque[tuple[int, float]] = field(factory=deque)

@@ -61,10 +61,11 @@ def _scanned(txn: list[Any]) -> Iterator[tuple[Interval, int, bool]]:
     """
     for op, arguments in each_operation([[_TXN, txn]]):
         if op == _TXN:
-            for compare in arguments[0]:
+            for target, result, key, operand, *optional in arguments[0]:
+                range_end = optional[0] if optional else b""
                 # The first key of a range decides `create_revision == 0`.
-                if len(compare) > 4 and compare[4] and (compare[0], compare[1], compare[3]) != _IS_ABSENT:
-                    yield interval(compare[2], compare[4]), _ALL, False
+                if range_end and (target, result, operand) != _IS_ABSENT:
+                    yield interval(key, range_end), _ALL, False
         elif op == _RANGE and len(arguments) > 1 and arguments[1]:
             request = RangeRequest(*arguments)
             if not request.count_only:

@@ -55,4 +55,4 @@ def read_member_keys(what: str, items: list[Any], position: int) -> MemberKeys |
         raise DecodeError(
             f"malformed peer message: each member key in {what} must be a pair of a member id and a byte string"
         )
-    return MemberKeys(cluster_id, index, {row[0]: row[1] for row in rows} if is_required else None)
+    return MemberKeys(cluster_id, index, {member: key for member, key, *_ in rows} if is_required else None)

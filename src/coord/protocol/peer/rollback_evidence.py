@@ -82,8 +82,9 @@ def read_evidence(what: str, items: list[Any], position: int) -> RollbackEvidenc
                 f"malformed peer message: the id of a former data directory (incarnation) in {what} must be a positive "
                 f"integer, not {name_of(incarnation)}"
             )
-    committed = (ids[0], ids[1])
-    last = (ids[2], ids[3])
+    committed_term, committed_index, last_term, last_index = ids
+    committed = (committed_term, committed_index)
+    last = (last_term, last_index)
     held = (held_term, held_index)
     acknowledged = tuple(_read_row(f"a row of {name}", row) for row in rows)
     return RollbackEvidence(committed, last, is_rejoining, tuple(former), acknowledged, term, is_voter, held)

@@ -198,8 +198,9 @@ class _Replay:
                     self._flush_if_full()
             self._flush_if_full()
             if self._is_at_revision():
-                if part[0] == EntryKind.IMPORT_STEP:
-                    self.is_within_import = decode_trusted(part[2])[0] in machine.imports.committed
+                kind, _, body = part
+                if kind == EntryKind.IMPORT_STEP:
+                    self.is_within_import = decode_trusted(body)[0] in machine.imports.committed
                 return
 
     def _flush_if_full(self) -> None:
@@ -316,7 +317,8 @@ def _time_of(entry: Decoded, chunk: EntryChunk, unknown_ms: int) -> int:
 
     `unknown_ms` is used for entries from older releases, which did not record a time.
     """
-    proposed_ms = proposed_at_ms(entry[0], entry[1])
+    kind, header, _ = entry
+    proposed_ms = proposed_at_ms(kind, header)
     if proposed_ms is None:
         return 0
     # An entry cannot have been proposed after it was archived. If the proposer's clock was ahead, the time of the

@@ -185,7 +185,7 @@ class _WatchPrinter:
 
     def _report_canceled(self, error: ApiError, header: Header) -> NoReturn:
         compact_revision = error.compact_revision if isinstance(error, Compacted) else 0
-        events = WatchEvents(header, Batch(Revision(0), ()), True, compact_revision)
+        events = WatchEvents(header, Batch(Revision(0), ()), canceled=True, compact_revision=compact_revision)
         with self._lock:
             show_message(f"watch was canceled ({error.text})")
             show(self._printer.watch(events))

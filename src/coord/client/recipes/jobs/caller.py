@@ -572,7 +572,7 @@ class Caller(Work):
             if skew.behind_s or any(run.id == job.id for run in earlier):
                 return
             who = yield from self._own_name(tries_once)
-            missed = RunRecord(job.id, who, 0, firing_s * 1000, 0, FAILED, MISSED, False)
+            missed = RunRecord(job.id, who, 0, firing_s * 1000, 0, FAILED, MISSED, is_early=False)
             writes.append(op.put(job.prefix + records.RUNS, marks.encode_runs([missed, *earlier][:RUNS_KEPT])))
         elif not earlier:
             # A new job has missed nothing yet. Store when it is due, so that a miss of its next period shows even if
@@ -585,7 +585,7 @@ class Caller(Work):
         return [records.ended(run) for run in records.decode(runs.kvs)]
 
     def _own_name(self, tries_once: bool) -> Steps[str]:
-        lease = yield from self._ask(tries_once, requests.lease_time_to_live(self.lease_deadline.lease, False))
+        lease = yield from self._ask(tries_once, requests.lease_time_to_live(self.lease_deadline.lease, keys=False))
         return client_name(lease.holder.name if lease.holder else "")
 
     def _put_due(self, schedule: Schedule, known: Versions, cluster_s: float, written_ms: int) -> Operation:

@@ -73,7 +73,7 @@ def remove_key(key: bytes, lease: int, fence: Fence | None = None) -> Steps[bool
     except PermissionDenied:
         # S26: the permission may have been revoked after the put, and then the key still exists and must be deleted.
         # The user may not read the key either, so check the lease's list of attached keys instead.
-        reply = yield from call(requests.lease_time_to_live(lease, True))
+        reply = yield from call(requests.lease_time_to_live(lease, keys=True))
         if key in reply.answer.keys:
             raise
         return False

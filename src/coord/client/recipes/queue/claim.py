@@ -577,7 +577,7 @@ class Consumer(Work):
         aside = self.prefix + SET_ASIDE
         lease = self.lease_deadline.lease
         item_id = timed_id(self.state.random.getrandbits(51))
-        copy = requests.put(aside + item_id, kv.value, lease, False, False, False)
+        copy = requests.put(aside + item_id, kv.value, lease)
         try:
             yield from call_with_lease(self.lease_deadline, copy)
         except ApiError as error:

@@ -95,10 +95,11 @@ def _locate(state: QueueState, prefix: bytes, first_ids: list[bytes]) -> Steps[l
     hand = state.new_hand()
     while first_ids:
         request = hand.ask(Wanted.PLACES, [prefix], [prefix + one for one in first_ids], 0, 0)
-        if (answer := (yield from ask_once(request)))[0] == Dealt.GRANTED:
+        dealt, *found = yield from ask_once(request)
+        if dealt == Dealt.GRANTED:
             return [
                 Located(first_id, place, prefix + end, revision, name)
-                for first_id, (place, end, revision, name) in zip(first_ids, answer[1], strict=True)
+                for first_id, (place, end, revision, name) in zip(first_ids, found[0], strict=True)
             ]
     return []
 

@@ -155,7 +155,7 @@ class QuotaCheck:
 
 def _read_quotas() -> Steps[QuotaListResponse]:
     """Return the quotas. Raises the error of a full store, in which even a move of a value takes space."""
-    listed, alarms = replies = yield CallAll([quota_list(False), requests.alarm_list()])
+    listed, alarms = replies = yield CallAll([quota_list(serializable=False), requests.alarm_list()])
     for reply in replies:
         if isinstance(reply, errors.CoordError):
             raise reply
@@ -225,7 +225,8 @@ def _as_reads(operations: _Wire) -> list[Operation]:
             inner = [_wire(_as_reads(branch)) for branch in branches]
             reads.append(Operation(Op.TXN, [compares, *inner], depth=1))
         elif code == Op.DELETE_RANGE and any(arguments[1:2]):
-            reads.append(op.get(arguments[0], range_end=arguments[1], limit=FREED_KEYS_MAX))
+            key, range_end, *_ = arguments
+            reads.append(op.get(key, range_end=range_end, limit=FREED_KEYS_MAX))
         else:
             reads.append(op.get(arguments[0]))
     return reads

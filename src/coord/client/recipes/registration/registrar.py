@@ -108,9 +108,9 @@ class Registrar:
             desired = self._desired
             self._is_certain = False
             if desired is None:
-                yield from call(requests.delete(self.key, False, None, False))
+                yield from call(requests.delete(self.key))
             else:
-                yield from call(requests.put(self.key, desired, self.lease, False, False, False))
+                yield from call(requests.put(self.key, desired, self.lease))
             self._actual = desired
             self._is_certain = True
 

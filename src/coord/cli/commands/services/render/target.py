@@ -161,7 +161,7 @@ class Target:
             raise CommandError(f"{subject} was killed after {self._timeout_s:g} s: see --exec-timeout") from None
         except OSError as error:
             raise CommandError(f"{subject} cannot be run: {error.strerror}") from error
-        if status := CommandExit(done.returncode, False).status:
+        if status := CommandExit(done.returncode, was_terminated=False).status:
             raise CommandError(f"{subject} failed with exit status {status}", status=status)
 
 

@@ -97,7 +97,7 @@ def answer(words: Wording, logs: Logged, cluster: str) -> Answer:
     for one in logs.of_name:
         for loss in _losses(one) if one.kind in KINDS else ():
             if 0 < loss.revision <= found.searched_after and _is_release(loss, found):
-                entry = entries.setdefault(id(one), _Entry("holding_ended", False, None))
+                entry = entries.setdefault(id(one), _Entry("holding_ended", is_incident=False, logged=None))
                 entry.losses.append(evolve(loss, is_lost=False).after_compaction(found.compact_revision))
     left = []
     for one in of_name:

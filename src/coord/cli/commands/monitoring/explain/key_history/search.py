@@ -329,7 +329,7 @@ class Search:
         """Add how a holding ended that lasted at the time of `--until`."""
         pair = period.holding.pair
         is_known, write = yield from self._next_write(
-            _Range(pair.key, False), lambda one: one.after is None or one.after.lease != pair.lease
+            _Range(pair.key, is_prefix=False), lambda one: one.after is None or one.after.lease != pair.lease
         )
         if write is None:
             return evolve(period, is_current=is_known)
@@ -368,7 +368,7 @@ class Search:
         vacancies = list(vacancies_of(periods, self._read_after))
         if vacancies and vacancies[-1][1] is None:
             began, _ = vacancies.pop()
-            keys = _Range(self.subject.name.rstrip(b"/") + INSTANCES, True)
+            keys = _Range(self.subject.name.rstrip(b"/") + INSTANCES, is_prefix=True)
             is_known, write = yield from self._next_write(
                 keys, lambda one: bool(one.after and self._is_listed(one.after))
             )
@@ -400,17 +400,21 @@ class Search:
         if self.subject.about != "key":
             name = name.rstrip(b"/") or name
             if self.subject.about == "lock":
-                yield from self._read(exact := _Range(name, False))
+                yield from self._read(exact := _Range(name, is_prefix=False))
                 if any(recipe and recipe.rivals for recipe in map(recipe_of, exact.versions)):
                     name = prefix_of(name)[:-1]
                     self.subject = evolve(self.subject, name=name)
-                yield from self._read(_Range(b"/locks/" + name, False))
+                yield from self._read(_Range(b"/locks/" + name, is_prefix=False))
                 if self.subject.other_side:
-                    yield from self._read(_Range(self.subject.other_side, True))
-            yield from self._read(_Range(name.removesuffix(b"/") + b"/", True))
-        elif name.endswith(b"/") or not (yield from self._read(_Range(name, False))):
-            if not (yield from self._read(_Range(name, True))) and not self._ranges and not name.endswith(b"/"):
-                yield from self._read(_Range(name + b"/", True))
+                    yield from self._read(_Range(self.subject.other_side, is_prefix=True))
+            yield from self._read(_Range(name.removesuffix(b"/") + b"/", is_prefix=True))
+        elif name.endswith(b"/") or not (yield from self._read(_Range(name, is_prefix=False))):
+            if (
+                not (yield from self._read(_Range(name, is_prefix=True)))
+                and not self._ranges
+                and not name.endswith(b"/")
+            ):
+                yield from self._read(_Range(name + b"/", is_prefix=True))
         else:
             # The name is an exact key, so do not search other keys that merely begin with it: the history of `db` must
             # not be buried under that of `db_pool`. Keys below `db/` are still searched.
@@ -418,8 +422,8 @@ class Search:
             self._found.is_one_key = True
             if any(map(recipe_of, self._ranges[0].versions)):
                 queue = prefix_of(name)
-                yield from self._read(_Range(prefix_of(queue[:-1]) if queue.endswith(SIDES) else queue, True))
-            elif (yield from self._read(_Range(name + b"/", True))):
+                yield from self._read(_Range(prefix_of(queue[:-1]) if queue.endswith(SIDES) else queue, is_prefix=True))
+            elif (yield from self._read(_Range(name + b"/", is_prefix=True))):
                 self._found.is_one_key = False
             self._found.denied.clear()
         if not self._ranges:
@@ -472,7 +476,7 @@ class Search:
         recipes = (recipe_of(one.before) for write in keys.writes for one in write.keys if one.before)
         for prefix in islice({one: 0 for recipe in recipes if recipe for one in recipe.rivals}, _QUEUES_READ_MAX):
             with suppress(PermissionDenied, Compacted):
-                keys.then += (yield from _list(_Range(prefix, True), self._until)).kvs
+                keys.then += (yield from _list(_Range(prefix, is_prefix=True), self._until)).kvs
 
     def _read_writes(self, keys: _Range) -> Steps[None]:
         found = self._found
@@ -526,7 +530,7 @@ class Search:
         if not any(one.grantee for one in holders):
             return
         with suppress(PermissionDenied):
-            listed = yield from ask_once(listings.connections("", 0, False))
+            listed = yield from ask_once(listings.connections("", 0, reverse=False))
             if listed.silent or listed.count > len(listed.connections):
                 return
             addresses = {one.address for one in listed.connections}
@@ -551,8 +555,8 @@ class Search:
         """Count the items of the queue with the queried name, if a marker declares one and its keys may be read."""
         name = self.subject.name.rstrip(b"/")
         with suppress(PermissionDenied):
-            for marker in (_Range(start + MARKER + b"queue", False) for start in (name + b"/", name)):
-                may_read = all(map(self._is_surely_readable, (marker, _Range(name + b"/", True))))
+            for marker in (_Range(start + MARKER + b"queue", is_prefix=False) for start in (name + b"/", name)):
+                may_read = all(map(self._is_surely_readable, (marker, _Range(name + b"/", is_prefix=True))))
                 if may_read and (yield from _list(marker, 0)).kvs:
                     self._found.queue = yield from counts_at(name + b"/", leader_ms / 1000)
                     return
@@ -635,7 +639,7 @@ def _with_lease(held: Held) -> Steps[Held]:
     """Add the state of the key's lease. A user who may not ask for that still sees it in the listing of locks."""
     if held.pair.lease:
         with suppress(PermissionDenied):
-            lease = yield from ask_once(requests.lease_time_to_live(held.pair.lease, False))
+            lease = yield from ask_once(requests.lease_time_to_live(held.pair.lease, keys=False))
             if lease.ttl_s >= 0:
                 return evolve(held, lease=locks.LeaseStatus(lease.id, lease.ttl_s, lease.granted_ttl_s, lease.holder))
     return evolve(held, lease=held.request.lease if held.request else None)
