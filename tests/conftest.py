@@ -9,7 +9,7 @@ import re
 import signal
 import subprocess
 import sys
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Generator, Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -35,7 +35,8 @@ YOUNG_OBJECTS = 5000
 """Python collects garbage after so many new objects. A test of the command line needs this to be below 10 000."""
 
 SLOW_STAGES = ("test-slow", "test-processes", "test-simulated")
-STAGES = ("test", *SLOW_STAGES, "test-nightly", *LONG_RUNS)
+OF_CI = ("test", *SLOW_STAGES)
+STAGES = (*OF_CI, "test-nightly", *LONG_RUNS)
 """The targets of the Makefile that share out the tests."""
 OF_PROCESSES = (
     "tests/integration/",
@@ -140,6 +141,18 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
     return None if may_have_tests_of(stage, file, collection_path.read_text(encoding="utf-8")) else True
 
 
+def leave_cases_to_the_night(items: list[pytest.Item]) -> None:
+    """Mark the cases of each test with `nightly_but(n)` as nightly, except for n that are spread evenly."""
+    cases = defaultdict(list)
+    for item in items:
+        if (marker := item.get_closest_marker("nightly_but")) and stage_of(item) in OF_CI:
+            cases[item.nodeid.partition("[")[0], *marker.args].append(item)
+    for (_, kept), of_test in cases.items():
+        in_ci = {round(number * (len(of_test) - 1) / max(kept - 1, 1)) for number in range(kept)}
+        for place in set(range(len(of_test))) - in_ci:
+            of_test[place].add_marker("nightly")
+
+
 def refuse_hidden_tests(items: list[pytest.Item]) -> None:
     """Fail if no stage would run one of these tests, because its file takes the marker from elsewhere."""
     for file, path, stage in {(item.nodeid.partition("::")[0], item.path, stage_of(item)) for item in items}:
@@ -149,6 +162,7 @@ def refuse_hidden_tests(items: list[pytest.Item]) -> None:
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     if stage := config.getoption("--stage"):
+        leave_cases_to_the_night(items)
         refuse_hidden_tests(items)
         config.hook.pytest_deselected(items=[item for item in items if stage_of(item) != stage])
         items[:] = [item for item in items if stage_of(item) == stage]

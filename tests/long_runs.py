@@ -19,8 +19,3 @@ def long_run(usual: Iterable[int]) -> list[int]:
 def nightly(*seeds: int) -> list[object]:
     """Return seeds as parameters of a test that CI leaves out."""
     return [pytest.param(seed, marks=pytest.mark.nightly) for seed in seeds]
-
-
-def nightly_from(first: int, *, of: int) -> list[object]:
-    """Return `of` seeds as parameters of a test. CI plays only those below `first`."""
-    return [*range(first), *nightly(*range(first, of))]

@@ -118,6 +118,7 @@ def without(module: str, home: Path, *words: str, endpoint: str) -> subprocess.C
 
 
 @pytest.mark.slow
+@pytest.mark.nightly_but(2)
 @pytest.mark.parametrize(
     ("module", "line", "named"),
     [
@@ -155,6 +156,7 @@ runpy.run_module("coord", run_name="__main__")
 
 
 @pytest.mark.slow
+@pytest.mark.nightly_but(1)
 @pytest.mark.parametrize("module", ["cbor2", "lmdb", "cronsim"])
 def test_a_fixture_fails_with_one_line_and_other_tests_run(module: str, endpoint: str, tmp_path: Path) -> None:
     tests = f"""

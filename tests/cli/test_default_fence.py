@@ -133,6 +133,7 @@ def test_the_default_gives_no_allowance_beyond_a_quota(endpoint: str, client: Bl
         assert coord("put full/k 1 --fence", **variables)[0] == 0
 
 
+@pytest.mark.nightly_but(1)
 @pytest.mark.parametrize(("of_lock", "of_write"), [("shop/", "a b/"), ("shop/", ""), ("", "shop/"), ("a ü/", "a")])
 def test_a_write_in_another_namespace_is_fenced(endpoint: str, of_lock: str, of_write: str) -> None:
     with held(endpoint, COORD_NAMESPACE=of_lock) as variables:
@@ -211,6 +212,7 @@ def test_outside_a_lock_a_write_does_not_load_the_guardian(endpoint: str) -> Non
     assert "coord.cli.guardian" not in before
 
 
+@pytest.mark.nightly_but(4)
 @pytest.mark.parametrize(
     ("holder", "before", "status"),
     [

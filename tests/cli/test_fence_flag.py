@@ -96,6 +96,7 @@ def test_an_operation_of_a_transaction_has_no_such_flag(endpoint: str, client: B
     assert (status > 0, "--fence" in stderr, revision(client)) == (True, True, before)
 
 
+@pytest.mark.nightly_but(2)
 @pytest.mark.parametrize(
     "holder", ["lock caf\udce9", "lock a --shared", "elect a me", "once a --id=1", "queue work q --attempts=1"]
 )

@@ -47,6 +47,7 @@ def places(tmp_path_factory):
         }
 
 
+@pytest.mark.nightly_but(9)
 @pytest.mark.parametrize(
     "command",
     [

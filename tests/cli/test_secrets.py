@@ -82,6 +82,7 @@ def run(address, tmp_path, monkeypatch):
 
 
 @pytest.mark.slow
+@pytest.mark.nightly_but(3)
 @each_secret
 def test_each_flag_of_each_command_refuses_a_secret_unless_it_takes_any_text(run, secret):
     taken = set()
@@ -95,6 +96,7 @@ def test_each_flag_of_each_command_refuses_a_secret_unless_it_takes_any_text(run
 
 
 @pytest.mark.slow
+@pytest.mark.nightly_but(3)
 @pytest.mark.parametrize("secret", [*SECRETS.values(), *URLS], ids=[*SECRETS, *URLS])
 def test_no_variable_or_setting_is_printed(run, secret, tmp_path):
     for flag in GLOBAL_FLAGS:
@@ -109,6 +111,7 @@ def test_no_variable_or_setting_is_printed(run, secret, tmp_path):
 
 
 @pytest.mark.slow
+@pytest.mark.nightly_but(2)
 @pytest.mark.parametrize("secret", [PROFILE, PEM, TOKEN, URLS[0]], ids=["profile", "key", "token", "url"])
 def test_no_argument_is_printed(run, address, secret):
     # `join` takes a token, and `dev` starts nodes with its arguments.

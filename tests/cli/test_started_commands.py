@@ -111,6 +111,7 @@ def test_a_command_that_needs_no_value_runs_for_any(coord_endpoints: str, is_int
         assert [watch.stderr.readline() for _ in values] == ["unset\n"] * 2
 
 
+@pytest.mark.nightly_but(2)
 @pytest.mark.parametrize("line", ["register web 127.0.0.1:80", "lock a"])
 @pytest.mark.parametrize("pid", ["$$", "1"])
 def test_a_server_gets_the_socket_and_the_watchdog_that_systemd_gave_to_coord(

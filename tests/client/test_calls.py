@@ -340,6 +340,7 @@ def test_a_call_that_cannot_be_sent_fails_alone() -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.nightly_but(1)
 def test_more_calls_than_a_connection_may_have_open_wait_their_turn() -> None:
     async def test(nursery: trio.Nursery) -> None:
         network = a_network(nursery, ONE)

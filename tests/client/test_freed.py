@@ -131,6 +131,7 @@ def node(tmp_path_factory):
 
 
 @pytest.mark.slow
+@pytest.mark.nightly_but(1)
 @pytest.mark.parametrize("kind", USES)
 def test_closed_clients_and_recipes_leave_no_objects_threads_or_descriptors(node, kind):
     threads = threading.active_count()

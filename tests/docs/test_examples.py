@@ -159,6 +159,7 @@ def test_the_program_of_the_readme_runs_for_a_team(team: Access) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.nightly_but(8)
 @pytest.mark.parametrize(("runtime", "code"), TRANSLATED)
 def test_a_program_runs_on_the_other_runtimes(runtime: str, code: str, access: Access) -> None:
     marks = {"trio": "trio", "asyncio": "asyncio", "threads": "connect_sync"}

@@ -96,6 +96,7 @@ def test_the_migration_runs_once(access):
     assert [printed_by(ONCE, access) for _ in range(2)] == ["migrating to v42\n", ""]
 
 
+@pytest.mark.nightly_but(1)
 @pytest.mark.parametrize("code", [POOL, ASYNC_POOL, on_trio(ASYNC_POOL)], ids=["threads", "asyncio", "trio"])
 def test_the_worker_pool_shares_its_names(code, client_shell, tmp_path):
     (tmp_path / "pool.py").write_text(code)

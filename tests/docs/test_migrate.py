@@ -88,6 +88,7 @@ def test_a_recipe_runs_unchanged(library: str, printed: str, access: Access) -> 
 
 
 @pytest.mark.slow
+@pytest.mark.nightly
 @pytest.mark.parametrize("library", SECTIONS)
 def test_the_calls_in_each_table_exist(library: str) -> None:
     rows = re.findall(r"^\| (.+?) \| (.+) \|$", re.sub(r"\]\(.*?\)", "]", SECTIONS[library]), re.MULTILINE)[2:]

@@ -18,16 +18,19 @@ OPERATOR = example("python", "images.put_back(")
 GETTER = example("python", "jobs.get(")
 
 
+@pytest.mark.nightly_but(1)
 @pytest.mark.parametrize("code", all_forms(GETTER))
 def test_get_takes_the_item(code, access):
     assert printed_by(code, access) == "b'resize 7.png'\n"
 
 
+@pytest.mark.nightly_but(1)
 @pytest.mark.parametrize("code", all_forms(WORKER))
 def test_the_queue_gives_a_failed_item_again(code, access):
     assert printed_by(code, access) == "b'7.png' 1\nb'7.png' 2\n"
 
 
+@pytest.mark.nightly_but(1)
 @pytest.mark.parametrize("code", all_forms(PRODUCER))
 def test_a_bill_is_queued_once(code, access):
     own_key = f"billed/{uuid4()}"  # the forms of the program share a node

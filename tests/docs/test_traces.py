@@ -32,6 +32,7 @@ def spans(code: str, access: Access) -> list[list[object]]:
 
 
 @pytest.mark.slow
+@pytest.mark.nightly_but(1)
 @pytest.mark.parametrize("code", all_forms(PROGRAM))
 def test_a_wait_and_a_call_are_children_of_the_request(code: str, access: Access) -> None:
     # The cluster refuses the second put. Its span has that error only if the span lasts until the answer.

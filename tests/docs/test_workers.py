@@ -37,6 +37,7 @@ def test_a_failure_is_logged_and_the_second_attempt_succeeds(code, logged, print
     assert logged in ended.stderr
 
 
+@pytest.mark.nightly_but(1)
 @pytest.mark.parametrize("code", all_forms(ASYNC))
 def test_the_small_program_runs(code, access):
     assert printed_by(code.replace("_sync(lazy=True)", "_sync()"), access) == "hello world\n"

@@ -25,6 +25,19 @@ import pytest
 def test(markers):
     pass
 """
+SAMPLED = """
+import pytest
+
+@pytest.mark.nightly_but(3)
+@pytest.mark.parametrize("case", range(9))
+def test_three(case):
+    pass
+
+@pytest.mark.nightly_but(1)
+@pytest.mark.parametrize("case", range(2))
+def test_one(case):
+    pass
+"""
 SKIPPING = """
 import pytest
 
@@ -221,6 +234,7 @@ def test_the_release_check_has_each_stage_of_tests_and_ci_has_those_without_a_ma
 
 
 @pytest.mark.slow
+@pytest.mark.nightly
 def test_each_test_is_in_exactly_one_stage(pytester):
     copy_watchdog_files(pytester)
     files = "tests/integration/test_processes", "tests/test_parts", "tests/raft/test_seeds"
@@ -247,6 +261,7 @@ def test_each_test_is_in_exactly_one_stage(pytester):
 
 
 @pytest.mark.slow
+@pytest.mark.nightly_but(1)
 @pytest.mark.parametrize(
     ("stage", "other"),
     [
@@ -261,6 +276,16 @@ def test_a_stage_imports_no_file_without_a_test_for_it(pytester, stage, other):
     own = "tests/integration/test_own" if stage == "test-processes" else "tests/test_own"
     pytester.makepyfile(**{own: STAGED, "tests/test_other": f"raise ImportError\n{other}"})
     pytester.runpytest_subprocess("-Wignore", f"--stage={stage}").assert_outcomes(passed=1)
+
+
+@pytest.mark.filterwarnings("ignore::pytest.PytestUnknownMarkWarning")
+def test_the_cases_that_ci_leaves_out_are_nightly(pytester):
+    items = pytester.getitems(SAMPLED)
+    conftest.leave_cases_to_the_night(items)
+    assert [item.name for item in items if conftest.stage_of(item) == "test"] == [
+        *("test_three[0]", "test_three[4]", "test_three[8]", "test_one[0]")
+    ]
+    assert [conftest.stage_of(item) for item in items].count("test-nightly") == 7
 
 
 @pytest.mark.slow

@@ -129,6 +129,7 @@ def test_mutants_reach_functions_that_the_collection_of_tests_has_frozen(project
     assert "2 killed, 1 survived" in output
 
 
+@pytest.mark.nightly_but(1)
 @pytest.mark.parametrize(
     ("tests", "complaint"),
     [

@@ -99,6 +99,7 @@ async def test_it(coord_cluster, nursery):
     run(pytester, test, *TRIO).assert_outcomes(passed=1)
 
 
+@pytest.mark.nightly_but(1)
 @pytest.mark.parametrize(
     ("options", "runs"),
     [((*TRIO, *ALL_TRIO), 1), ((*ANYIO, *ALL_ANYIO), 2), ((*ASYNCIO, *ALL_ASYNCIO), 1)],

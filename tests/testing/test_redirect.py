@@ -191,6 +191,7 @@ def test_only_a_namespace_in_the_code_stays(pytester: pytest.Pytester, monkeypat
     passes(pytester, tests, "other = coord.connect_sync(namespace='code/', timeout=60)")
 
 
+@pytest.mark.nightly_but(1)
 @pytest.mark.usefixtures("real")
 @pytest.mark.parametrize("how", ["at the top", "in a test", "at its first use"])
 def test_a_test_meets_no_lock_and_no_session_of_the_one_before(pytester: pytest.Pytester, how: str) -> None:

@@ -197,6 +197,7 @@ def test_a_watch_stays_while_an_event_is_on_its_way():
 
 
 @pytest.mark.slow
+@pytest.mark.nightly_but(1)
 @pytest.mark.parametrize("fault", ["hang_disk", "fill_disk", "drop_flows"])
 def test_all_work_moves_from_a_member_that_does_not_serve(fault):
     async def test():

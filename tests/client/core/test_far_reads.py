@@ -50,6 +50,7 @@ async def read_for(client, seconds):
     return await took_s(client.get("k", serializable=True))
 
 
+@pytest.mark.nightly_but(1)
 @pytest.mark.parametrize("seed", range(2))
 def test_serializable_reads_find_the_near_member_and_others_stay_at_the_leader(seed):
     async def scene(sim):
@@ -100,6 +101,7 @@ def test_a_near_member_that_lags_shows_nothing_older_than_the_answer_to_a_write(
     play(scene)
 
 
+@pytest.mark.nightly_but(1)
 @pytest.mark.parametrize("fault", ["cut", "kill", "pause"])
 def test_a_program_that_only_reads_leaves_a_near_member_that_fails_and_comes_back(fault):
     async def scene(sim):
@@ -152,6 +154,7 @@ LARGE_ANSWERS = {
 }
 
 
+@pytest.mark.nightly_but(2)
 @pytest.mark.parametrize("name", LARGE_ANSWERS)
 def test_an_answer_that_keeps_arriving_is_fetched_once_and_outlasts_the_timeout(name):
     seconds, call = LARGE_ANSWERS[name]

@@ -33,6 +33,7 @@ def play(*arguments: str) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.nightly_but(2)
 @pytest.mark.parametrize("kind", ["blocking", "asyncio", "trio"])
 @pytest.mark.parametrize("frozen_before", ["import", "call"])
 def test_waits_last_their_real_time_during_and_after_a_freeze(endpoint: str, kind: str, frozen_before: str) -> None:

@@ -85,6 +85,7 @@ def directory(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
         yield path
 
 
+@pytest.mark.nightly_but(1)
 @pytest.mark.parametrize("flags", [["--preload", "--workers=2"], []], ids=["preload", "plain"])
 def test_requests_take_turns_under_gunicorn(directory: Path, flags: list[str]) -> None:
     def ask(_: int) -> int:

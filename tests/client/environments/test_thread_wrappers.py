@@ -18,6 +18,7 @@ def endpoint(tmp_path_factory):
         yield server.endpoint
 
 
+@pytest.mark.nightly_but(4)
 @pytest.mark.parametrize("order", ["{} first_block", "first_block {}"], ids=["before", "after"])
 @pytest.mark.parametrize("library", ["sentry", "opentelemetry", "gevent", "eventlet"])
 def test_work_is_fenced_and_traced_in_either_order(endpoint, library, order):

@@ -54,6 +54,7 @@ def endpoint():
 
 
 @pytest.mark.slow
+@pytest.mark.nightly_but(1)
 @pytest.mark.parametrize("stack", windows_program.STACKS)
 def test_each_client_works(endpoint, stack):
     code = f"runpy.run_path({windows_program.__file__!r}, run_name='__main__')"
@@ -74,6 +75,7 @@ def test_a_command_says_one_sentence(command):
 
 
 @pytest.mark.slow
+@pytest.mark.nightly_but(1)
 @pytest.mark.parametrize(
     "code",
     [

@@ -213,6 +213,7 @@ _late.call = eval(sys.argv[2])
 
 
 @pytest.mark.slow
+@pytest.mark.nightly_but(1)
 @pytest.mark.parametrize("call", ["lock.release", "session.close", "client.close"])
 def test_a_destructor_frees_a_lock_at_the_end_of_the_interpreter(call):
     with served() as (node, listener):

@@ -58,6 +58,7 @@ NEEDS = "the client cannot be used while the Python interpreter is shutting down
 
 
 @pytest.mark.slow
+@pytest.mark.nightly_but(1)
 @pytest.mark.parametrize("when", ["atexit", "thread", "destructor"])
 def test_nothing_waits_forever_while_a_program_ends(when: str) -> None:
     with served() as (_, listener):

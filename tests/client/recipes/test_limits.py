@@ -319,6 +319,7 @@ NEEDS = {
 
 
 @pytest.mark.slow
+@pytest.mark.nightly_but(39)
 @pytest.mark.parametrize("limit", LIMITS)
 @pytest.mark.parametrize("recipe", [*WAITING, *TIMED])
 def test_a_recipe_waits_through_a_limit(recipe, limit, monkeypatch):

@@ -90,12 +90,14 @@ def results_of_two_children(state, expression):
     return done.stdout.splitlines()
 
 
+@pytest.mark.nightly_but(2)
 @pytest.mark.parametrize("state", ["unused", "used"])
 @pytest.mark.parametrize("expression", ["key_of_lock()", "keys_of_threads()", "asyncio.run(key_of_async_lock())"])
 def test_siblings_draw_different_leases(state, expression):
     assert len(set(results_of_two_children(state, expression))) == 2
 
 
+@pytest.mark.nightly_but(3)
 @pytest.mark.parametrize(
     "expression",
     [

@@ -407,6 +407,7 @@ async def test_a_sweep_spares_a_bucket_that_was_used_meanwhile_and_other_keys(ne
 
 
 @pytest.mark.slow
+@pytest.mark.nightly_but(1)
 @scenario(versions=[7])
 async def test_idle_buckets_do_not_pile_up(network, client):
     for key in range(1100, 0, -1):
@@ -521,6 +522,7 @@ async def test_a_call_that_was_expected_to_fail_pays_when_the_bucket_has_been_re
 
 
 @pytest.mark.slow
+@pytest.mark.nightly_but(1)
 @scenario(2, versions=[7])
 async def test_a_client_remembers_the_buckets_that_it_has_used_last(network, client, other):
     await refusal(other, cost=10)

@@ -130,6 +130,7 @@ def test_there_are_examples_to_check(directory: Path) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.nightly
 def test_the_examples_pass_mypy(directory: Path) -> None:
     # Some libraries that users come from have no types.
     flags = ["--strict", "--disable-error-code=import-untyped", f"--cache-dir={ROOT / '.mypy_cache'}"]
@@ -138,6 +139,7 @@ def test_the_examples_pass_mypy(directory: Path) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.nightly
 def test_the_examples_for_frameworks_call_coord_rightly(tmp_path: Path) -> None:
     """Only `make frameworks` installs the frameworks. So CI, which does not run these examples, checks the rest."""
     for where, code in examples("python", "docs/frameworks.md"):

@@ -59,6 +59,7 @@ def fill(open_lmdb: Open, path: Path, rng: random.Random) -> tuple[int, range, i
 
 
 @pytest.mark.slow
+@pytest.mark.nightly_but(2)
 @pytest.mark.parametrize("seed", [1, 2, 4, 5, 7, 10, 12])
 def test_pages_allocated_and_freed_by_one_commit_may_be_missing(open_lmdb: Open, directory: Path, seed: int) -> None:
     """LMDB counts such pages but does not write them. So the file can be shorter than it says after large deletes."""

@@ -205,6 +205,7 @@ def run_import(cluster: Cluster, count: int, value: bytes, *, has_more: bool) ->
 
 
 @pytest.mark.slow
+@pytest.mark.nightly_but(2)
 @pytest.mark.parametrize(
     ("count", "value", "has_more"),
     [(4096, b"x", False), (4097, b"x", False), (4, b"x" * 400_000, False), (1, b"x", True), (600, b"x", True)],

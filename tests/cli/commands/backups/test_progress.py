@@ -232,6 +232,7 @@ def test_an_error_has_its_own_line(start: Start) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.nightly_but(2)
 @pytest.mark.parametrize(
     ("words", "phase"),
     [
@@ -273,6 +274,7 @@ def test_the_line_does_without_rich(start: Start) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.nightly_but(1)
 @pytest.mark.parametrize(
     "words", ["import -", "export", "apply -", "mirror a b", "snapshot verify -", "recover --show"]
 )

@@ -274,6 +274,7 @@ def test_what_a_leftover_writes_later_stays_out_of_the_record(team):
     assert item.error.endswith("exit status 3: why")
 
 
+@pytest.mark.nightly_but(1)
 @pytest.mark.parametrize(
     "script", [LINGERS, f"trap 'exit 0' TERM; ({LINGERS}) & wait", f"({LINGERS}) &"], ids=["dies", "exits", "leftover"]
 )
@@ -297,6 +298,7 @@ def test_the_command_ends_when_the_worker_is_killed(team):
     until(lambda: not is_running(pid), WAIT_S)
 
 
+@pytest.mark.nightly_but(1)
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
 def test_a_stop_lets_a_command_finish(team, number):
     team.queue.put(f"kill -{number} $(ps -o ppid= -p $PPID); sleep 0.5; touch finished".encode())

@@ -70,6 +70,7 @@ def test_only_locks_with_waiters_are_shown_and_a_missing_part_says_why() -> None
 
 
 @pytest.mark.slow
+@pytest.mark.nightly
 def test_health_top_and_explain_report_endpoints_of_different_clusters(tmp_path: Path) -> None:
     with node(tmp_path / "one") as one, node(tmp_path / "other") as other:
         environ = clean_environ(COORD_ENDPOINTS=f"{one.endpoint},{other.endpoint}")

@@ -219,6 +219,7 @@ def test_a_password_changes_with_and_without_a_gap(host, root):
     assert not logs_in("by hand")
 
 
+@pytest.mark.nightly
 def test_a_run_that_ends_after_any_change_is_finished_by_the_same_line(tmp_path, monkeypatch):
     def plan_that_fails(*arguments, **options):
         def fail(_):

@@ -23,7 +23,6 @@ from coord.types import LeaseId
 from tests.client.recipes.async_rig import ONE, run_scenario
 from tests.client.recipes.machine_node import MachineNode, RecipeStepper
 from tests.client.trio_fakes import Network, run_until_idle
-from tests.long_runs import nightly_from
 
 NAME = "step-1"
 PREFIX = b"step-1/party/"
@@ -310,7 +309,8 @@ def test_a_round_that_is_written_late_does_not_end_another() -> None:
     assert node.rig.keys() == []
 
 
-@pytest.mark.parametrize("seed", nightly_from(12, of=60))
+@pytest.mark.nightly_but(36)
+@pytest.mark.parametrize("seed", range(60))
 def test_in_every_order_no_party_enters_alone_or_waits_forever(seed: int) -> None:
     randomness = Random(seed)
     node = MachineNode()
@@ -384,7 +384,8 @@ def live(node: MachineNode, party: Party, fate: str, finished: set[bytes], told:
         yield from party.leave()
 
 
-@pytest.mark.parametrize("seed", nightly_from(12, of=60))
+@pytest.mark.nightly_but(36)
+@pytest.mark.parametrize("seed", range(60))
 def test_in_every_order_all_are_told_exactly_if_one_has_not_finished(seed: int) -> None:
     """Some parties are so slow that later rounds pass meanwhile. No party needs the history."""
     randomness = Random(seed)
@@ -426,6 +427,7 @@ def test_a_party_that_failed_unseen_breaks_the_barrier() -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.nightly_but(4)
 @pytest.mark.parametrize("order", ["oldest first", "newest first", "shuffled"])
 @pytest.mark.parametrize("last_fate", ["finishes", "dies"])
 def test_a_party_makes_no_more_requests_in_a_crowd(order: str, last_fate: str) -> None:

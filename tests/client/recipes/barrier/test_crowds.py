@@ -68,6 +68,7 @@ def withdraw(party: Party) -> Steps[None]:
 
 
 @pytest.mark.slow
+@pytest.mark.nightly_but(3)
 @pytest.mark.parametrize("is_burst", [False, True])
 @pytest.mark.parametrize("fate", ["finishes", "fails", "every other dies", "withdraws", "two rounds"])
 def test_a_party_costs_no_more_bytes_in_a_crowd(fate: str, is_burst: bool) -> None:

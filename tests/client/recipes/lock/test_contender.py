@@ -22,7 +22,6 @@ from coord.errors import DeadlineExceeded, FenceLost, LockLost, SessionLost
 from coord.protocol.ops import Op
 from coord.types import LeaseId
 from tests.client.recipes.machine_node import MachineNode, RecipeStepper
-from tests.long_runs import nightly_from
 
 Make = Callable[[LeaseDeadline], Contender]
 
@@ -389,7 +388,8 @@ def ahead_of(contender: Contender, held: dict[bytes, list[Any]]) -> list[bytes]:
 
 
 @pytest.mark.parametrize("mix", MIXES)
-@pytest.mark.parametrize("seed", nightly_from(12, of=40))
+@pytest.mark.nightly_but(36)
+@pytest.mark.parametrize("seed", range(40))
 def test_mutual_exclusion_and_progress_hold_in_any_order(mix: str, seed: int) -> None:
     """Steps, leaves and expired leases in random order: there are never too many owners, and never a deadlock."""
     randomness = random.Random(f"{mix} {seed}")

@@ -65,6 +65,7 @@ trio.run(main)
 
 
 @pytest.mark.slow
+@pytest.mark.nightly_but(1)
 @pytest.mark.parametrize("translate", [str, on_asyncio, on_threads])
 def test_children_have_their_own_signals_and_a_stop_of_all_uses_no_attempt(translate, monkeypatch):
     with served() as (_, listener), a_client(listener) as client:
@@ -144,6 +145,7 @@ supervisor.job("j", lambda run: executor.submit(time.sleep, 600).result(), every
 
 
 @pytest.mark.slow
+@pytest.mark.nightly_but(1)
 @pytest.mark.parametrize("last_line", ["supervisor.main()", "with executor: supervisor.main()", "supervisor.run()"])
 def test_a_worker_that_has_failed_ends_although_python_waits_for_its_executor(last_line):
     with served() as (_, listener):

@@ -295,6 +295,7 @@ def test_an_exception_from_a_signal_handler_comes_after_the_handover():
 
 
 @pytest.mark.slow
+@pytest.mark.nightly_but(1)
 @pytest.mark.parametrize("translate", [str, on_asyncio, on_threads])
 def test_the_main_program_finishes_after_sigterm_and_hands_over_at_ctrl_c(translate, monkeypatch):
     with served() as (node, listener), a_client(listener) as client:

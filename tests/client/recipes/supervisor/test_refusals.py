@@ -90,6 +90,7 @@ def test_an_idle_session_is_lost_with_its_user_and_a_busy_one_is_not(scene):  # 
     scene(scenario, "n1")
 
 
+@pytest.mark.nightly_but(2)
 @pytest.mark.parametrize("fault", ["password", "unknown user", "no permission", "namespace", "half", "cluster"])
 def test_it_waits_for_a_good_profile_and_says_so(scene, caplog, fault):  # noqa: F811
     async def answer_as_another_cluster(port):

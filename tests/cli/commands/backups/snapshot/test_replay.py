@@ -77,6 +77,7 @@ def test_wrong_flags_are_refused_before_the_replay(made: tuple[Path, Path, Histo
 
 
 @pytest.mark.slow
+@pytest.mark.nightly
 def test_a_killed_replay_leaves_nothing(
     made: tuple[Path, Path, History], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

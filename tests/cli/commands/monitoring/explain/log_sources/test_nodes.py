@@ -11,6 +11,7 @@ from tests.node.inspect.test_holders import play
 
 
 @pytest.mark.slow
+@pytest.mark.nightly_but(1)
 @pytest.mark.parametrize("user", ["root", "ann"])
 def test_a_member_that_answers_only_its_peers_is_named(user):
     async def scene(cluster):
