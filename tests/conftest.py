@@ -44,7 +44,7 @@ OF_PROCESSES = (
     *(f"tests/docs/operations/test_{name}.py" for name in ("members", "runbooks", "teams")),
 )
 """These run clusters of processes, and mostly wait. Beside a simulator of equal priority they would lack CPU."""
-LONG_FILES = ("tests/docs/", "tests/integration/upgrades/test_upgrade.py", "tests/integration/programs/test_bank.py")
+LONG_FILES = ("tests/docs/", "tests/integration/upgrades/test_upgrade.py")
 """Among the tests of processes, these have a few tests that take minutes."""
 ALL_MARKED = re.compile(rf"^pytestmark = .*mark\.(slow|nightly|{'|'.join(LONG_RUNS)})\b", re.MULTILINE)
 SIMULATED = ("tests/mvcc/", "tests/node/", "tests/raft/", "tests/simulation/")

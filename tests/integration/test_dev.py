@@ -143,6 +143,7 @@ def test_a_new_user_sees_an_election(terminal: Terminal) -> None:
     assert termios.tcgetattr(terminal.slave) == terminal.before, "the terminal is as it was"
 
 
+@pytest.mark.nightly
 def test_the_readme_works_after_the_first_node_is_killed(terminal: Terminal) -> None:
     terminal.wait_for("3 nodes serve")
     terminal.press("1k")
@@ -176,6 +177,7 @@ def test_a_cut_off_leader_is_replaced(terminal: Terminal) -> None:
     terminal.wait_end()
 
 
+@pytest.mark.nightly
 def test_without_a_terminal_it_prints_plain_lines(tmp_path: Path) -> None:
     command = [sys.executable, "-m", "coord", "dev", f"--port={free_base()}", f"--data-dir={tmp_path / 'data'}"]
     with subprocess.Popen(

@@ -24,6 +24,7 @@ def test_a_restore_goes_back_to_the_moment_before_a_mistake(shell: Shell) -> Non
 
 
 @pytest.mark.slow
+@pytest.mark.nightly
 def test_a_prefix_comes_back_and_other_keys_stay(shell: Shell) -> None:
     sections = SECTION.split(PAGE.read_text(encoding="utf-8"))
     export, imports = BLOCK.findall(sections[sections.index("Get keys back from a backup") + 1])

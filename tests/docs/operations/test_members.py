@@ -78,6 +78,7 @@ def hosts(tmp_path: Path) -> Iterator[Hosts]:
         shell.close()
 
 
+@pytest.mark.nightly
 def test_the_commands_of_the_page_work_as_described(hosts: Hosts) -> None:
     shell = hosts.shell
     for number in range(2, 6):

@@ -35,6 +35,7 @@ def test_the_restore_drill_has_all_data(shell: Shell) -> None:
     assert shell.run(compare) == "0 added, 0 removed, 0 changed, 2 same\n"
 
 
+@pytest.mark.nightly
 def test_keys_are_copied_as_text(shell: Shell) -> None:
     sections = SECTION.split(PAGE.read_text(encoding="utf-8"))
     (block,) = BLOCK.findall(sections[sections.index("Copy keys as text") + 1])

@@ -142,6 +142,7 @@ def back_up(page: Page, hosts: list[Host]) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.nightly
 def test_the_runbooks_work_one_after_the_other(hosts: list[Host]) -> None:
     pages = [Page(f"{name}.md") for name in ("operations", "members", "tls", "users", "backups")]
     operations, members, _, users, backups = pages

@@ -132,6 +132,7 @@ def test_keep_removes_only_the_oldest_of_this_cluster(filled: Server, store: S3S
     assert names(store, "keep") == {new, old[1], *others}
 
 
+@pytest.mark.nightly
 def test_hosts_that_save_and_prune_at_once_all_succeed(filled: Server, store: S3Store) -> None:
     folder = f"{ROOT}/hosts/"
     (first,) = backups_among([save(filled, folder).removeprefix(folder)])
@@ -251,6 +252,7 @@ def test_an_odd_name_stops_no_save_and_no_restore(
     assert r'the object name "odd/Icon\r" contains' in run("snapshot", "verify", f"{ROOT}/odd/")[1]
 
 
+@pytest.mark.nightly
 def test_the_backups_of_three_hosts_go_on_when_one_is_killed(store: S3Store, tmp_path: Path) -> None:
     cluster = ProcessCluster(tmp_path, 3)
     (tmp_path / "profile").write_text(f"endpoints = {json.dumps(cluster.endpoints.split(','))}")

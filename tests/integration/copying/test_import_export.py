@@ -51,6 +51,7 @@ def test_settings_are_edited_as_text(node: NodeProcess, tmp_path: Path) -> None:
         assert [pair.value for pair in client.range("cfg/", prefix=True)] == [b"green", b"\xff"]
 
 
+@pytest.mark.nightly_but(1)
 @pytest.mark.parametrize(
     ("count", "version", "loses_answer"),
     [(300, NEWEST, False), (300, 4, False), (300, NEWEST, True), (5_000, NEWEST, False), (5_000, 4, False)],

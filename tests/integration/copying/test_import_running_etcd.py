@@ -248,6 +248,7 @@ def test_a_following_import_survives_a_target_that_is_killed_after_the_commit(tm
             wait_equal(etcd, ours)
 
 
+@pytest.mark.nightly
 def test_a_mirror_can_make_the_first_copy(tmp_path: Path) -> None:
     with sides(tmp_path, "coord", "coord") as (etcd, ours):
         put_many(etcd)
@@ -292,6 +293,7 @@ def test_a_following_import_waits_for_space_in_a_full_target(tmp_path: Path) -> 
             wait_equal(etcd, ours)
 
 
+@pytest.mark.nightly
 def test_a_user_of_the_target_who_is_not_root_is_refused_before_any_copy(tmp_path: Path) -> None:
     with sides(tmp_path, "coord", "coord") as (etcd, ours):
         etcd.put("app/new")
@@ -306,6 +308,7 @@ def test_a_user_of_the_target_who_is_not_root_is_refused_before_any_copy(tmp_pat
         assert list(root.values()) == ["app/new"]
 
 
+@pytest.mark.nightly
 def test_only_the_queues_that_the_target_had_at_the_start_are_left_alone(tmp_path: Path) -> None:
     def queue(name: str, number: int) -> dict[str, str]:
         return {f"{name}~coord-queue": "", f"{name}/{number:016x}": "item"}

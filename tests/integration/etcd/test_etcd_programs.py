@@ -44,6 +44,7 @@ def test_on_each_of_three_nodes(program: str, shared: ProcessCluster) -> None:
         run(program, node)
 
 
+@pytest.mark.nightly_but(1)
 @pytest.mark.parametrize("program", ["with_etcd3.py", "with_aetcd.py"])
 def test_while_nodes_are_killed(program: str, shared: ProcessCluster) -> None:
     run_through_failovers(shared, sys.executable, str(PROGRAMS / program))

@@ -123,6 +123,7 @@ def test_each_fixed_jump_gives_a_warning(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.nightly_but(1)
 @pytest.mark.parametrize("is_restored", [False, True])
 def test_removing_the_folder_wipes_the_node(is_restored: bool, tmp_path: Path) -> None:
     node = Server(tmp_path, program=ETCD)

@@ -178,6 +178,7 @@ def test_a_member_that_was_down_comes_back_and_a_removed_one_gets_nothing(
         client.put("a", b"1")
 
 
+@pytest.mark.nightly
 def test_a_step_ends_only_when_a_busy_node_shows_its_new_certificate(hosts: list[Host]) -> None:  # noqa: F811
     """A handshake waits for new files only briefly (S54), and each read takes longer here."""
     busy = """

@@ -135,6 +135,7 @@ def test_only_teams_get_in_and_they_follow_the_values(site: Site) -> None:
         assert new.get("a").value == b"1"
 
 
+@pytest.mark.nightly
 def test_the_problem_of_one_team_holds_up_no_other(site: Site) -> None:
     site.job({"gone": {}, "typo": {}}).finish()
     profiles = {
@@ -183,6 +184,7 @@ def test_a_secret_follows_its_team_and_an_interrupted_job_ends_no_password(site:
     assert site.exec("get new/a --print-value-only") == "1\n"
 
 
+@pytest.mark.nightly
 def test_a_member_keeps_the_former_ca_until_its_copy_goes(site: Site) -> None:
     former = site.api.secret("infra", "coord-ca")
     site.api.update_secret("infra", "coord-ca", given := new())

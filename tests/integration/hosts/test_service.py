@@ -98,6 +98,7 @@ def test_a_waiting_node_is_started_says_why_and_survives_a_reload(service: Servi
     assert service.status() == 0
 
 
+@pytest.mark.nightly_but(1)
 @pytest.mark.parametrize(
     ("settings", "flags", "reason"),
     [

@@ -102,6 +102,7 @@ def test_a_program_lives_through_the_way_back_on_hosts(hosts: list[Host], tmp_pa
     assert len(first.voters()) == size
 
 
+@pytest.mark.nightly
 def test_a_single_node_by_hand_is_recovered_after_a_client_has_noticed(
     node: NodeProcess, tmp_path: Path, capsys: Capture
 ) -> None:

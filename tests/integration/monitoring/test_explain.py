@@ -125,6 +125,7 @@ def test_a_member_that_is_restarted(calm: ProcessCluster, capsys: pytest.Capture
     assert f"{name} was shut down cleanly" in capsys.readouterr().out
 
 
+@pytest.mark.nightly
 def test_all_members_die_at_once_and_remember_it(make_cluster: MakeCluster) -> None:
     cluster = make_cluster(3)
     cluster.start()

@@ -127,6 +127,7 @@ def order_of(lines: list[dict[str, Any]], *names: str) -> list[str]:
     return list(dict.fromkeys(line["event"] for line in lines if line["event"] in names))
 
 
+@pytest.mark.nightly
 def test_a_write_without_a_quorum_names_the_missing_members(cluster: ProcessCluster) -> None:
     leader, *others = roles(cluster)
     for name in others:

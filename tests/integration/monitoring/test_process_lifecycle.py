@@ -82,6 +82,7 @@ def test_a_port_in_use_is_named(node: NodeProcess) -> None:
         assert f"cannot listen on http://127.0.0.1:{node.client_port}: Address already in use" in refusal(node)
 
 
+@pytest.mark.nightly
 def test_a_first_start_that_failed_does_not_refuse_the_next(node: NodeProcess) -> None:
     """The directory already has an id after the failed start. The id follows from the name, the URLs and the token."""
     with socket.socket() as taken:
@@ -172,6 +173,7 @@ def write_much(client: coord.BlockingClient) -> float:
     return slowest_s
 
 
+@pytest.mark.nightly
 def test_a_client_that_never_reads_costs_bounded_memory_and_delays_no_other(node: NodeProcess) -> None:
     node.start("--quota-backend-bytes=0")
     with socket.socket() as deaf, coord.connect_sync(node.endpoint) as client:
@@ -211,6 +213,7 @@ def test_a_half_open_handshake_and_garbage_end_only_their_own_connections(node: 
         assert time.monotonic() - started < STOP_TIMEOUT_S
 
 
+@pytest.mark.nightly_but(1)
 @pytest.mark.parametrize("level", ["debug", "warn"])
 def test_the_log_from_start_to_shutdown(node: NodeProcess, level: str) -> None:
     """The log tells who the node is, what it found, how it became the leader and how it ended."""

@@ -48,6 +48,7 @@ def test_a_node_says_what_it_waits_for_and_rejoins_after_a_lost_directory(tmp_pa
         cluster.cleanup()
 
 
+@pytest.mark.nightly_but(1)
 @pytest.mark.parametrize("flags", [(), ("--auto-rejoin",)], ids=["plain", "auto-rejoin"])
 def test_a_node_founds_no_cluster_until_its_backups_are_moved_away(tmp_path: Path, flags: tuple[str, ...]) -> None:
     (backups := tmp_path / "backups").mkdir()

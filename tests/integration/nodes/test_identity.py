@@ -152,6 +152,7 @@ def test_a_member_at_a_new_address_logs_how_to_update_its_peer_url(cluster: Proc
     cluster.check_agreement()
 
 
+@pytest.mark.nightly
 def test_a_node_with_other_flags_is_refused(make_cluster: Callable[..., ProcessCluster]) -> None:
     """In any order of starts: the node ends if it finds a cluster, and otherwise runs on without being accepted."""
     cluster = make_cluster()

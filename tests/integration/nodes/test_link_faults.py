@@ -24,6 +24,7 @@ def cluster(shared: ProcessCluster) -> ProcessCluster:
     return shared
 
 
+@pytest.mark.nightly_but(1)
 @pytest.mark.parametrize("fault", [CUT, SILENT], ids=["cut", "silent"])
 def test_a_leader_that_is_cut_off_is_replaced_and_follows_later(cluster: ProcessCluster, fault: LinkFault) -> None:
     leader = cluster.leader()

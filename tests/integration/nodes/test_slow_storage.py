@@ -18,6 +18,7 @@ from tests.integration.soak.partial_faults import use_faulty_disk
 pytestmark = pytest.mark.slow
 
 
+@pytest.mark.nightly
 def test_a_lock_outlasts_the_loss_of_a_follower_and_a_new_leader_is_elected(make_cluster: MakeCluster) -> None:
     cluster = make_cluster(3)
     for node in cluster.nodes.values():
@@ -72,6 +73,7 @@ def test_a_lock_outlasts_the_first_stall_of_fast_storage(make_cluster: MakeClust
         cluster[cluster.leader()].wait_for_event("node.disk.stuck")
 
 
+@pytest.mark.nightly
 def test_a_serving_node_writes_no_bytecode(node: NodeProcess, tmp_path: Path) -> None:
     cache = tmp_path / "bytecode"
     # coord imports all its own code before it serves, so a signal stands in for a library that imports late.

@@ -16,6 +16,7 @@ pytestmark = pytest.mark.slow
 PUTS = 60
 
 
+@pytest.mark.nightly_but(1)
 @pytest.mark.parametrize("new_loop", [asyncio.new_event_loop, uvloop.new_event_loop])
 def test_calls_watches_and_locks_outlive_the_leader(
     shared: ProcessCluster, new_loop: Callable[[], asyncio.AbstractEventLoop]

@@ -182,6 +182,7 @@ def check_sum_at_each_revision(client: coord.BlockingClient) -> None:
                 return
 
 
+@pytest.mark.nightly
 def test_the_sum_never_changes_and_nothing_deadlocks(cluster: SecuredCluster, tmp_path: Path) -> None:
     profile = add_team(cluster)
     with coord.connect_sync(profile=profile, timeout=WAIT_S) as client, closing(Bank(tmp_path, profile)) as bank:

@@ -37,6 +37,7 @@ def another_client(cluster: ProcessCluster) -> Iterator[BlockingClient]:
         yield client
 
 
+@pytest.mark.nightly
 def test_any_number_of_endpoints_of_which_some_are_down(shared: ProcessCluster) -> None:
     endpoints = [f"127.0.0.1:{free_port()}", *(node.endpoint for node in shared.nodes.values())]
     with coord.connect_sync(endpoints, timeout=10) as client, client.session(ttl=TTL_S) as session:

@@ -54,6 +54,7 @@ class Relay(ReplyDropper):
             await super()._serve(client)
 
 
+@pytest.mark.nightly_but(1)
 @pytest.mark.parametrize("flags", [[], ["--ttl=1h"]], ids=["add", "create with a lease"])
 def test_the_number_is_right_if_the_leader_dies_between_applying_and_answering(
     shared: ProcessCluster, flags: list[str]

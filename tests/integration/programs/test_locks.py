@@ -127,6 +127,7 @@ def assert_a_ttl(wait: Callable[[], float]) -> None:
     raise AssertionError(f"{waited_s} s")
 
 
+@pytest.mark.nightly_but(2)
 @pytest.mark.parametrize("kind", KINDS)
 def test_a_stopped_holder_loses_the_lock_and_finds_that_out(shared: ProcessCluster, kind: str) -> None:
     assert_a_ttl(lambda: stopped_for(shared, kind))

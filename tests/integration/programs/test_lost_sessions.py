@@ -102,6 +102,7 @@ def test_a_member_without_a_quorum_takes_a_report_and_checks_it(make_cluster: Ma
                 report(client, 7, cause, "", 1, 10, keys)
 
 
+@pytest.mark.nightly
 def test_refused_renewals_are_named_by_the_command_and_by_the_node(node: NodeProcess) -> None:
     node.start()
     with coord.connect_sync(node.endpoint, user="root", password="pw", timeout=TIMEOUT_S) as root:

@@ -60,6 +60,7 @@ def test_etcds_clients_have_their_names_also_on_a_shared_connection(node):
     assert history(node, "e/", "--prefix").count("from 127.0.0.1") == 7
 
 
+@pytest.mark.nightly
 def test_members_that_hang_are_named_and_records_outlast_a_run_without_any(make_cluster):
     cluster = make_cluster()
     cluster.start()
