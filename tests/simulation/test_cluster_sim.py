@@ -53,12 +53,14 @@ def played(seed: int) -> Report:
 
 
 @pytest.mark.slow
+@pytest.mark.nightly_but(6)
 @pytest.mark.parametrize("seed", [seed if seed == 1 else pytest.param(seed, marks=pytest.mark.slow) for seed in SEEDS])
 def test_nothing_is_lost_and_every_reply_is_right(reports: Reports, seed: int) -> None:
     assert reports.of(played, seed).found == []
 
 
 @pytest.mark.slow
+@pytest.mark.nightly
 def test_the_seeds_cover_the_common_events(reports: Reports) -> None:
     """A simulator in which nothing happens finds no bugs. Events that must happen are counted over more seeds."""
     happened = sum((report.happened for report in reports.of_all(played, SEEDS)), Counter())
@@ -67,6 +69,7 @@ def test_the_seeds_cover_the_common_events(reports: Reports) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.nightly
 def test_a_script_beside_holders_makes_no_second_one_through_an_upgrade_and_back() -> None:
     happened = Counter()
     for seed in range(4):

@@ -10,6 +10,7 @@ from simulators.nodes.workloads.imports import ImportOutcome
 
 
 @pytest.mark.slow
+@pytest.mark.nightly_but(2)
 @pytest.mark.parametrize("seed", range(4))
 def test_an_import_leaves_all_its_keys_or_none(seed: int) -> None:
     plan = Plan.plain(seed)

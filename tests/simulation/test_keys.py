@@ -14,6 +14,7 @@ SEEDS = range(3000, 3030)
 
 
 @pytest.mark.slow
+@pytest.mark.nightly_but(1)
 @pytest.mark.parametrize("seed", [1, 8])
 def test_a_removed_host_poses_in_vain_while_the_ca_changes(seed: int) -> None:
     report = run_keys(seed)

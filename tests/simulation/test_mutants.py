@@ -106,6 +106,7 @@ def test_a_bug_whose_test_cannot_run_is_no_survivor(monkeypatch: pytest.MonkeyPa
 
 
 @pytest.mark.slow
+@pytest.mark.nightly_but(3)
 @pytest.mark.parametrize(
     ("list_name", "mutant"),
     [

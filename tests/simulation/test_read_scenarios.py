@@ -13,6 +13,7 @@ from simulators.nodes.scenarios.safety import play
 
 
 @pytest.mark.slow
+@pytest.mark.nightly_but(4)
 @pytest.mark.parametrize("seed", [0, 1, 2])
 @pytest.mark.parametrize("name", READ_SCENARIOS)
 def test_each_scripted_scenario_passes(name: str, seed: int) -> None:

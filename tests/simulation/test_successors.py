@@ -12,6 +12,7 @@ SEEDS = [*QUICK, *(pytest.param(seed, marks=pytest.mark.sim) for seed in range(3
 
 
 @pytest.mark.slow
+@pytest.mark.nightly_but(3)
 @pytest.mark.parametrize("seed", SEEDS)
 def test_story(seed: int) -> None:
     assert run_successors(seed).found == []

@@ -28,6 +28,7 @@ def small_blocks(monkeypatch):
 
 
 @pytest.mark.slow
+@pytest.mark.nightly_but(2)
 @pytest.mark.parametrize("seed", range(4))
 def test_the_answer_is_that_of_a_stable_sort_beside_writes_rollbacks_and_restarts(seed, small_blocks):
     rng = random.Random(seed)

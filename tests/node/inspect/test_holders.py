@@ -105,6 +105,7 @@ async def holder(cluster, hold, name="holder", **options):
 
 
 @pytest.mark.slow
+@pytest.mark.nightly_but(7)
 @pytest.mark.parametrize("way", WAYS)
 @pytest.mark.parametrize("kind", KINDS)
 def test_an_end_by_another_client_leaves_one_line_and_is_told_by_its_name(kind, way):
@@ -130,6 +131,7 @@ def test_an_end_by_another_client_leaves_one_line_and_is_told_by_its_name(kind, 
 
 
 @pytest.mark.slow
+@pytest.mark.nightly_but(2)
 @pytest.mark.parametrize("kind", KINDS)
 def test_an_expiry_is_told_by_its_name(kind):
     async def scene(cluster):

@@ -46,6 +46,7 @@ def expired_at(cluster: Cluster, lease: int) -> float | None:
     return None
 
 
+@pytest.mark.nightly_but(2)
 @pytest.mark.parametrize("seed", range(4))
 def test_a_renewal_whose_leader_dies_before_its_checkpoint_is_cleared_is_answered_by_the_next(seed: int) -> None:
     async def scenario(cluster: Cluster) -> None:

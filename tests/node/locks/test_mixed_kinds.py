@@ -42,6 +42,7 @@ def with_sessions(scenario):
 
 
 @pytest.mark.slow
+@pytest.mark.nightly_but(1)
 @pytest.mark.parametrize("name", ["x", "x/write", "x/read"])
 def test_a_later_kind_waits_until_the_earlier_one_is_released(name):
     async def scenario(client, one, other):

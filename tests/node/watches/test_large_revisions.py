@@ -272,6 +272,7 @@ def test_the_applier_waits_for_watches_that_do_not_keep_up() -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.nightly_but(3)
 @pytest.mark.parametrize("seed", range(8))
 def test_random_watches_get_exactly_the_applied_events(seed: int) -> None:
     """Watches begin and end, and snapshots replace the state, at any step of a large revision."""

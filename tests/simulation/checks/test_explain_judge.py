@@ -404,6 +404,7 @@ def test_logs_of_the_earlier_release_lack_the_new_facts_and_have_no_gap_for_them
 
 
 @pytest.mark.slow
+@pytest.mark.nightly
 def test_each_damage_changes_the_logs(run: Run) -> None:
     for name, damage in DAMAGES.items():
         assert damage(run.logs, random.Random(0)) != run.logs, name
@@ -427,6 +428,7 @@ def test_a_rule_that_guesses_invents_and_names_nothing(run: Run, monkeypatch: py
 
 
 @pytest.mark.slow
+@pytest.mark.nightly
 def test_a_stored_run_is_not_played_again(run: Run, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     once = [run]
     monkeypatch.setattr(sim, "play", lambda seed: once.pop())
@@ -466,6 +468,7 @@ def test_a_few_seeds_invent_nothing_and_answer_each_question(run: Run) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.nightly
 @pytest.mark.parametrize(("fault", "words"), [("flapping link", "MTU"), ("repeated stalls", "It stalled")])
 def test_a_fault_that_repeats_is_one_incident_and_invents_nothing(fault: str, words: str) -> None:
     run = play(7, fault)
@@ -475,11 +478,13 @@ def test_a_fault_that_repeats_is_one_incident_and_invents_nothing(fault: str, wo
 
 
 @pytest.mark.slow
+@pytest.mark.nightly
 def test_a_run_ends_although_a_holder_was_killed_during_a_grpc_call() -> None:
     assert not play(13).found
 
 
 @pytest.mark.slow
+@pytest.mark.nightly
 def test_the_loss_of_a_disk_ends_when_its_member_is_replaced() -> None:
     losses = [one for one in fed(play(62)).incidents() if one.kind == "disk_lost"]
     assert losses

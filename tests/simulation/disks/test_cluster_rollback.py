@@ -13,6 +13,7 @@ from tests.long_runs import nightly
 
 
 @pytest.mark.slow
+@pytest.mark.nightly_but(3)
 @pytest.mark.parametrize("seed", [0, 1, 2, *nightly(*range(3, 20))])
 @pytest.mark.parametrize("name", SCENARIOS)
 def test_a_scenario(name, seed, caplog):

@@ -29,6 +29,7 @@ def test_members_rejoin_under_load(seed: int) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.nightly
 def test_a_member_rejoins_among_older_releases() -> None:
     plan = Plan.plain(20)
     plan.features = ("releases",)

@@ -10,6 +10,7 @@ from simulators.nodes.scenarios.stalls import STALL_SCENARIOS
 pytestmark = pytest.mark.slow
 
 
+@pytest.mark.nightly_but(4)
 @pytest.mark.parametrize("name", STALL_SCENARIOS)
 @pytest.mark.parametrize("seed", [0, 1])
 def test_scenario(name: str, seed: int) -> None:

@@ -108,6 +108,7 @@ def elect(seed: int, faults: int) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.nightly_but(1)
 @pytest.mark.parametrize("seed", [1, 2])
 def test_there_is_one_owner_at_a_time_and_observers_see_them_in_order(seed: int) -> None:
     elect(seed, faults=5)
