@@ -142,6 +142,7 @@ def test_a_command_ends_with_one_line(module: str, line: str, named: str, endpoi
 
 
 @pytest.mark.slow
+@pytest.mark.nightly
 def test_dev_ends_with_the_advice_while_its_imports_are_still_deferred(endpoint: str, tmp_path: Path) -> None:
     program = """
 import runpy
@@ -183,6 +184,7 @@ async def test_cluster(coord_cluster):
 
 
 @pytest.mark.slow
+@pytest.mark.nightly
 def test_a_fixture_of_a_module_can_skip_its_tests_for_lack_of_trio(endpoint: str, tmp_path: Path) -> None:
     tests = "async def test_one(coord_cluster): pass\nasync def test_two(coord_cluster): pass\n"
     guard = """

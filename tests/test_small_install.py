@@ -125,6 +125,7 @@ def test_the_advice_knows_each_dependency_by_its_module_and_with_its_bounds() ->
 
 
 @pytest.mark.slow
+@pytest.mark.nightly
 def test_with_pip_the_clients_and_pytest_work(wheel: Path, profile: dict[str, str], tmp_path: Path) -> None:
     prefix = tmp_path / "venv"
     python = prefix / "bin/python"

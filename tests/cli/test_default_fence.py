@@ -155,6 +155,7 @@ def test_only_the_cluster_of_the_lock_is_fenced_through_any_endpoint(endpoint: s
     assert not is_refused(relative | elsewhere), "a copy runs beside it"
 
 
+@pytest.mark.nightly
 def test_another_cluster_and_its_users(lost: Variables) -> None:
     lines = ("put app/k 1", "increment app/n", "queue put app/q a")
     with local_node() as other, connect_sync(other, timeout=60) as admin:

@@ -72,6 +72,7 @@ def all_commands(group: click.Group) -> Iterator[list[str]]:
 
 
 @pytest.mark.slow
+@pytest.mark.nightly_but(2)
 @pytest.mark.parametrize("form", FORMATS)
 def test_odd_text_stays_text_in_reports(
     server: Server, form: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch

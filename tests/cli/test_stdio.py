@@ -117,6 +117,7 @@ def test_no_file_of_a_node_gets_the_descriptor_of_a_closed_stream(tmp_path: Path
             process.kill()
 
 
+@pytest.mark.nightly
 def test_dev_stops_its_nodes_when_its_output_is_closed(tmp_path: Path, node: runners.Server) -> None:
     port = free_port() % 10_000 + 20_000
     line = f"cd {tmp_path} && coord dev --nodes=1 --port={port} | head -1"

@@ -156,6 +156,7 @@ def test_compacted_names_the_lowest_revision_left(node: Server) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.nightly
 def test_calls_and_watches_go_on_after_the_node_was_killed(tmp_path: Path) -> None:
     node = Server(tmp_path)
     node.start()

@@ -133,6 +133,7 @@ def next_delete(watch):
     return batch.events[0].kv.key, batch.revision
 
 
+@pytest.mark.nightly
 def test_a_watcher_tells_the_causes_apart_after_an_outage(node, client):
     cause_of_delete = function("troubleshooting.md", "cause_of_delete")
     with client.watch("visitor") as watch:
@@ -207,6 +208,7 @@ def test_the_time_limit_admits_another_thread_and_refuses_the_late_write(client)
     assert client.get("report-state").value == b"next"
 
 
+@pytest.mark.nightly
 def test_a_time_limit_that_ends_during_an_outage_frees_the_lock_afterwards(node, client):
     def hang(run_out):
         with ThreadPoolExecutor(1) as pool, outage(node):

@@ -318,6 +318,7 @@ def test_the_collector_of_garbage_skips_the_imports_and_still_finds_an_open_file
 
 
 @pytest.mark.slow
+@pytest.mark.nightly
 def test_the_long_files_of_the_process_tests_begin_first_and_then_those_with_many_tests(pytester):
     copy_watchdog_files(pytester)
     for name, count in {"few": 1, "many": 2, "upgrade": 1}.items():

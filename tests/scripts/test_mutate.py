@@ -84,6 +84,7 @@ def test_survivors_and_lines_without_a_test_are_reported_until_they_have_a_reaso
     assert "This mutant is gone. Remove it from scripts/mutate/harmless/:\nsrc/shop/box.py Box.gone" in output
 
 
+@pytest.mark.nightly
 def test_a_function_whose_assert_pytest_would_rewrite_gets_its_mutants(project):
     """pytest rewrites all modules of a package that has a plugin, as coord has."""
     files = {
@@ -95,6 +96,7 @@ def test_a_function_whose_assert_pytest_would_rewrite_gets_its_mutants(project):
     assert "1 mutants, 0 harmless: 1 killed" in mutate(project)[1]
 
 
+@pytest.mark.nightly
 def test_a_generator_may_lose_its_only_yield(project):
     files = {
         "pytest.ini": "[pytest]\nfilterwarnings = error\n",
@@ -106,6 +108,7 @@ def test_a_generator_may_lose_its_only_yield(project):
     assert (status, "1 mutants, 0 harmless: 1 killed" in output) == (0, True), output
 
 
+@pytest.mark.nightly
 def test_a_mutant_that_does_not_compile_counts_as_killed(project):
     counter = """
         def count():
@@ -123,13 +126,14 @@ def test_a_mutant_that_does_not_compile_counts_as_killed(project):
     assert "0 not tried" in output
 
 
+@pytest.mark.nightly
 def test_mutants_reach_functions_that_the_collection_of_tests_has_frozen(project):
     write(project, {"tests/conftest.py": "import gc\ndef pytest_collection_finish():\n    gc.freeze()"})
     output = mutate(project)[1]
     assert "2 killed, 1 survived" in output
 
 
-@pytest.mark.nightly_but(1)
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     ("tests", "complaint"),
     [

@@ -59,6 +59,7 @@ def python(script, *words, **options):
     return subprocess.Popen([sys.executable, "-c", script, *words], stderr=subprocess.PIPE, text=True, **options)
 
 
+@pytest.mark.nightly
 def test_running_commands_import_nothing_when_their_node_goes_away(tmp_path):
     lines = [
         "lock a --ttl 2 -- sleep 100",
@@ -98,6 +99,7 @@ def test_a_lock_is_released_after_coord_was_uninstalled(tmp_path):
         assert not client.locks()
 
 
+@pytest.mark.nightly_but(1)
 @pytest.mark.parametrize("is_tls", [False, True])
 def test_a_node_has_all_its_code_when_it_serves(tmp_path, is_tls):
     script = """

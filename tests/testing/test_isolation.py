@@ -131,6 +131,7 @@ def test_local(coord_endpoints, host):
 
 
 @pytest.mark.slow
+@pytest.mark.nightly
 def test_a_client_that_a_function_makes_reaches_another_host_only_if_allowed(
     pytester: pytest.Pytester, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -88,6 +88,7 @@ def test_simulated_clusters(pytester: pytest.Pytester, options: tuple[str, ...])
     run(pytester, SIMULATED, *options).assert_outcomes(passed=3)
 
 
+@pytest.mark.nightly
 def test_the_nursery_of_pytest_trio(pytester: pytest.Pytester) -> None:
     test = """
 import pytest, trio

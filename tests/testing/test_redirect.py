@@ -174,6 +174,7 @@ def test_the_node_gets_no_tls_no_login_and_no_namespace_of_a_profile(
             assert keys(real) == [b"at import", b"on purpose"]
 
 
+@pytest.mark.nightly
 @pytest.mark.usefixtures("real")
 def test_only_a_namespace_in_the_code_stays(pytester: pytest.Pytester, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("COORD_NAMESPACE", "shell/")
@@ -221,6 +222,7 @@ def test_a_test_meets_no_lock_and_no_session_of_the_one_before(pytester: pytest.
     passes(pytester, tests, f"import functools\nget = {get}")
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("fixture", ["", "coord_endpoints"], ids=["without the fixture", "with it"])
 def test_a_late_import_with_its_own_endpoints_is_redirected(
     pytester: pytest.Pytester, real: coord.BlockingClient, fixture: str
@@ -245,6 +247,7 @@ def test_a_late_import_with_its_own_endpoints_is_redirected(
     assert keys(real) == []
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("at_top", [True, False], ids=["at the top", "in a test"])
 def test_views_follow_the_node_of_each_test(
     pytester: pytest.Pytester, real: coord.BlockingClient, at_top: bool
@@ -291,6 +294,7 @@ def test_views_follow_the_node_of_each_test(
         passes(pytester, tests, app)
 
 
+@pytest.mark.nightly
 def test_a_fork_and_a_pickled_copy_use_the_node(pytester: pytest.Pytester, real: coord.BlockingClient) -> None:
     tests = """
         import multiprocessing
@@ -317,6 +321,7 @@ def test_a_fork_and_a_pickled_copy_use_the_node(pytester: pytest.Pytester, real:
     assert keys(real) == []
 
 
+@pytest.mark.nightly
 def test_fixtures_of_a_wider_scope_share_the_node(pytester: pytest.Pytester, real: coord.BlockingClient) -> None:
     tests = """
         from app import client
@@ -372,6 +377,7 @@ def test_a_client_of_a_tests_own_server_stays(
     assert keys(real) == [b"first", b"of the module", b"second"]
 
 
+@pytest.mark.nightly_but(1)
 @pytest.mark.parametrize("fixture", ["", "coord_node", "coord_endpoints"])
 def test_a_variable_that_a_late_import_sets_leads_to_no_real_cluster(
     pytester: pytest.Pytester, real: coord.BlockingClient, monkeypatch: pytest.MonkeyPatch, fixture: str
@@ -403,6 +409,7 @@ def test_a_variable_that_a_late_import_sets_leads_to_no_real_cluster(
     assert keys(real) == []
 
 
+@pytest.mark.nightly
 def test_a_late_import_may_write_back_what_the_test_has_set(
     pytester: pytest.Pytester, real: coord.BlockingClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -418,6 +425,7 @@ def test_a_late_import_may_write_back_what_the_test_has_set(
     assert keys(real) == [b"own"]
 
 
+@pytest.mark.nightly
 def test_an_acquired_lock_fences_no_later_test(pytester: pytest.Pytester, real: coord.BlockingClient) -> None:
     tests = """
         from app import client, kept

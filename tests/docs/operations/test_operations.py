@@ -23,6 +23,7 @@ until coord endpoint health > health.txt 2>&1; do sleep 0.5; done
 PAGE = Path(__file__).parents[3] / "docs" / "operations.md"
 
 
+@pytest.mark.nightly
 def test_the_restore_drill_has_all_data(shell: Shell) -> None:
     sections = SECTION.split(PAGE.with_name("backups.md").read_text(encoding="utf-8"))
     restore, compare = BLOCK.findall(sections[sections.index("Practise a restore") + 1])

@@ -31,6 +31,7 @@ def run(program: str, node: NodeProcess) -> None:
     assert done.returncode == 0, done.stderr
 
 
+@pytest.mark.nightly_but(1)
 @pytest.mark.parametrize("program", ["with_etcd3.py", "with_aetcd.py"])
 def test_on_one_node(program: str, node: NodeProcess) -> None:
     node.start()

@@ -106,6 +106,7 @@ def test_all_hosts_leave_one_after_the_other(
     assert secrets_of(three) == ["ca.key"]
 
 
+@pytest.mark.nightly
 def test_no_command_on_a_copy_acts_as_the_member(hosts: list[Host], capsys: Capture) -> None:  # noqa: F811
     one, two, *others = hosts
     one.flags.append("--set=election-timeout=1500ms")

@@ -242,6 +242,7 @@ def test_after_the_loss_of_all_data_one_value_restores_and_only_once(site: Site)
     assert "will not create an empty cluster, because the release has had a cluster" in site.lose_data()
 
 
+@pytest.mark.nightly
 def test_a_pod_beyond_the_size_waits_and_a_removed_one_can_join_again(site: Site) -> None:
     extra = site.pod("coord-1")
     extra.flags = *extra.flags[:-1], f"--initial-cluster=coord-0={site.node.peer_url},coord-1={extra.peer_url}"

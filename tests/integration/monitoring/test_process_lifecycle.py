@@ -46,6 +46,7 @@ def test_a_second_process_on_a_data_directory_is_refused(node: NodeProcess, tmp_
     assert node.terminate() == 0
 
 
+@pytest.mark.nightly
 def test_a_data_directory_of_another_member_cluster_or_release_is_refused(node: NodeProcess) -> None:
     node.start()
     assert node.terminate() == 0

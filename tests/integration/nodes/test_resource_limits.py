@@ -81,6 +81,7 @@ def test_the_command_lists_the_clients_of_a_node_that_takes_no_more(
         assert json.loads(subprocess.run(command, capture_output=True, check=True).stdout)["count"] >= 5
 
 
+@pytest.mark.nightly
 def test_a_node_that_only_writes_keeps_little_of_its_store_mapped(node: NodeProcess) -> None:
     node.start()
     pairs = {f"k{number}": bytes(1000) for number in range(FLUSH_DUE_BYTES // 1000)}

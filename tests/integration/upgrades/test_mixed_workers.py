@@ -89,6 +89,7 @@ def test_an_earlier_worker_takes_an_item_that_has_outlasted_a_stop(node, last):
     assert (attempt, attempts) == (2, [1, 2, 3])
 
 
+@pytest.mark.nightly
 def test_callers_of_two_releases_agree_on_a_period(node, last):
     node.start()
     month = distant_month()

@@ -346,6 +346,7 @@ def test_a_saved_profile_is_tried_with_its_own_certificate(strict):
         assert "add cert and key" not in operator.errors
 
 
+@pytest.mark.nightly
 def test_refresh_warns_of_each_endpoint_that_would_refuse_the_profile(strict):
     other, files, _ = strict
     port = free_port()
@@ -370,6 +371,7 @@ def test_refresh_asks_for_no_password_of_another_user(strict, monkeypatch):
     assert b"would be refused" in errors
 
 
+@pytest.mark.nightly
 def test_a_proxy_before_a_member_that_is_down_causes_no_warning(strict):
     class HangUp(socketserver.BaseRequestHandler):
         def handle(self):
