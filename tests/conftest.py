@@ -126,13 +126,11 @@ def may_have_tests_of(stage: str, file: str, text: str) -> bool:
     """Return False if the text of a file shows that the file has no test of a stage."""
     if stage == "test":
         return not ALL_MARKED.search(text)
-    if stage in SLOW_STAGES:
-        return "slow" in text and stage_of_slow_tests(file) == stage
-    return stage.removeprefix("test-") in text
+    return stage not in SLOW_STAGES or ("slow" in text and stage_of_slow_tests(file) == stage)
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
-    """Spare a stage the import of files that have no test for it. Each worker imports all the others."""
+    """Spare a stage of CI the import of files that have no test for it. Each worker imports all the others."""
     stage = config.getoption("--stage")
     if not stage or not collection_path.match("test_*.py"):
         return None

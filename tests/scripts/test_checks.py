@@ -267,7 +267,6 @@ def test_each_test_is_in_exactly_one_stage(pytester):
     [
         ("test-processes", "# slow"),
         ("test-slow", ""),
-        ("test-nightly", "# slow"),
         ("test", "pytestmark = [pytest.mark.limit(1), pytest.mark.slow]"),
     ],
 )
