@@ -278,7 +278,8 @@ def test_a_stage_imports_no_file_without_a_test_for_it(pytester, stage, other):
 
 
 @pytest.mark.filterwarnings("ignore::pytest.PytestUnknownMarkWarning")
-def test_the_cases_that_ci_leaves_out_are_nightly(pytester):
+def test_the_cases_that_ci_leaves_out_are_nightly(pytester, monkeypatch):
+    monkeypatch.setenv("PYTEST_DISABLE_PLUGIN_AUTOLOAD", "1")
     items = pytester.getitems(SAMPLED)
     conftest.leave_cases_to_the_night(items)
     assert [item.name for item in items if conftest.stage_of(item) == "test"] == [

@@ -253,7 +253,7 @@ def test_the_guardian_gets_the_margins_and_a_failed_start_leaves_no_subreaper(mo
         raise OSError(errno.ENOMEM, "Cannot allocate memory")
 
     monkeypatch.setattr(subprocess, "Popen", refuse)
-    monkeypatch.setattr(process, "set_subreaper", settings.append)
+    monkeypatch.setattr(process, "set_subreaper", lambda is_on: settings.append(is_on))
     session: Any = SimpleNamespace(_holder=SimpleNamespace(lease_deadline=SimpleNamespace(ttl_s=10, margin_s=20)))
     with pytest.raises(launcher.GuardianFailed):
         run_guarded(["true"], session, None, awaits_leftovers=True)

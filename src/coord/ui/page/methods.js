@@ -4,7 +4,6 @@ import { ask } from "./session.js";
 
 const RANGE = 20, TXN = 21, MEMBER_LIST = 42, USER_GET = 64, ROLE_GET = 66, LOCKS = 70, SERVICES = 71, OVERVIEW = 72, QUOTA_LIST = 74;
 const DISK_USAGE = 75, KEY_LIST = 76, CONNECTIONS = 77, INCIDENTS = 80, HISTORY = 81, NEWEST_WRITES = 87, LIMIT_USE = 93;
-const PAGE_MAX = 1000;
 export const BY_NAME = [0, 0], OLDEST_FIRST = [1, 2]; // a range's sort order and sort target
 
 function named(names, row) {
@@ -82,10 +81,10 @@ export async function history(key, revision, limit) {
 
 /** Resolves to the `{key, revision}` of each delete in a range of keys, as far as the history goes. */
 export async function deletes(start, end) {
-  const found = [];
+  const found = [], pageMax = 1000;
   for (const left = [[start, 0, 0]]; left.length; ) {
     const [first, after, before] = left.pop();
-    const [rows, until, older, next] = await ask(NEWEST_WRITES, [first, end, after, before, PAGE_MAX, PAGE_MAX, false]);
+    const [rows, until, older, next] = await ask(NEWEST_WRITES, [first, end, after, before, pageMax, pageMax, false]);
     for (const [revision, , , , pairs] of rows) {
       for (const [[key, , , version]] of pairs) if (!version) found.push({ key, revision });
     }
