@@ -91,6 +91,7 @@ async def unread_snapshot(node: Node) -> tuple[GrpcClient, int]:
     return client, stream
 
 
+@pytest.mark.slow
 def test_a_snapshot_waits_for_its_reader_and_goes_on_at_once() -> None:
     async def scenario(host: SimHost, node: Node) -> None:
         client, stream = await unread_snapshot(node)

@@ -101,6 +101,7 @@ def repack(store: Store) -> None:
     list(store.engine.repack(0))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("read", [load, snapshot, repack])
 @pytest.mark.parametrize("harm", [drop_the_last_entry, list_an_entry_twice, raise_a_key])
 @pytest.mark.parametrize("place", [b"key 100", b"key 499", b"lease 100", b"members"])

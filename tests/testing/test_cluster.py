@@ -33,6 +33,7 @@ def test_a_write_through_one_member_is_read_through_another() -> None:
     play(scenario)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(5))
 def test_a_killed_leader_is_replaced_at_once_and_nothing_is_lost(seed: int) -> None:
     """S10: the leader's links break and its port refuses connections, so no member waits for a timeout."""

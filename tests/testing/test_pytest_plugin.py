@@ -42,6 +42,7 @@ def run(pytester: pytest.Pytester, test: str, *options: str) -> pytest.RunResult
     return pytester.runpytest_inprocess("-p", "coord.testing.pytest_plugin", "--strict-markers", *options)
 
 
+@pytest.mark.slow
 def test_what_a_test_raises_is_shown_as_it_is_with_the_seed(pytester: pytest.Pytester) -> None:
     result = run(
         pytester,
@@ -57,6 +58,7 @@ async def test_it(coord_cluster):
     assert "ExceptionGroup" not in result.stdout.str()
 
 
+@pytest.mark.slow
 def test_an_option_chooses_the_seed_of_all_tests(pytester: pytest.Pytester) -> None:
     test = """
 @pytest.mark.coord_cluster(seed=12)
@@ -109,6 +111,7 @@ async def test_fails(coord_cluster):
     result.assert_outcomes(skipped=1, failed=1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("test", "says"),
     [

@@ -88,6 +88,7 @@ USES: list[Use] = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("use", USES, ids=lambda use: use.__name__)
 def test_cancelling_at_every_await(use: Use) -> None:
     async def scenario(node: MachineNode, network: Network, opened: list[Client]) -> None:
@@ -138,6 +139,7 @@ def test_cancelling_a_registration_that_goes_on_after_its_session_leaves_no_leas
     run_scenario(scenario)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("step", range(20))
 def test_cancelling_a_registration_while_it_gets_a_new_lease_leaves_none(step: int) -> None:
     # `cancelled_at` counts only the awaits of its own body. Here another task does the work.

@@ -43,6 +43,7 @@ def from_afar(round_trip_s, scenario):
     play(run, size=1)
 
 
+@pytest.mark.slow
 @kinds
 @pytest.mark.parametrize("round_trip_s", [0.08, 0.5])
 def test_a_short_wait_gets_what_is_free(take, round_trip_s):

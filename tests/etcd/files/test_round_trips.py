@@ -42,6 +42,7 @@ def file(request: pytest.FixtureRequest, tmp_path: Path) -> Path:
     return written(tmp_path / "etcd.snapshot", real(request.param))
 
 
+@pytest.mark.slow
 def test_a_new_cluster_has_all_that_etcd_had(file: Path, tmp_path: Path) -> None:
     source = snapshot(file)
     found = restore(RealDisk(), source, "etcd", tmp_path / "data", FOUNDERS, random64)

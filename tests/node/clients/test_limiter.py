@@ -280,6 +280,7 @@ def test_a_release_passes_once_its_member_has_applied_what_it_compares() -> None
     play(scenario, requests_per_s=5)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_revoke", [False, True])
 @pytest.mark.parametrize("lag_s", [0.3, 30])
 def test_a_member_that_lags_refuses_no_release_for_a_limit(lag_s: float, is_revoke: bool) -> None:
@@ -743,6 +744,7 @@ def test_a_write_is_refused_if_its_login_has_ended_while_it_waited() -> None:
     play(scenario, requests_per_s=2)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("watches", [1, 4])
 def test_idle_workers_leave_the_requests_to_the_rest_of_their_program(watches: int) -> None:
     async def get_soon(team: Team) -> None:

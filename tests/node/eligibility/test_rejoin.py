@@ -25,6 +25,7 @@ async def roll_back(cluster: ClusterRig, *names: str) -> None:
         cluster.hosts[name].roll_back(copy)
 
 
+@pytest.mark.slow
 def test_a_rolled_back_member_rejoins_by_itself() -> None:
     async def scenario(cluster: ClusterRig) -> None:
         await cluster.leader()

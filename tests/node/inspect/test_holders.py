@@ -147,6 +147,7 @@ def test_an_expiry_is_told_by_its_name(kind):
     play(scene)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", KINDS)
 def test_a_holder_that_ends_in_order_leaves_no_line(kind):
     async def scene(cluster):
@@ -221,6 +222,7 @@ def test_a_client_with_the_holders_name_and_address_is_not_the_holder():
     play(scene)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("agent", "address", "write", "is_own"),
     [

@@ -109,6 +109,7 @@ REVOKE = (Op.USER_REVOKE, ["ann", "app"])
 GRANT = (Op.USER_GRANT, ["ann", "app"])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_audited", [False, True])
 @pytest.mark.parametrize(
     ("changes", "key", "says"),

@@ -224,6 +224,7 @@ def test_a_member_alone_refuses_reads_with_the_reason_and_serves_serializable_on
     play(scenario)
 
 
+@pytest.mark.slow
 def test_a_member_is_not_ready_before_it_has_caught_up_once() -> None:
     """S29."""
 

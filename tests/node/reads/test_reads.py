@@ -179,6 +179,7 @@ def test_a_cancel_that_comes_too_late_does_not_affect_the_next_request_of_that_i
     play(scenario)
 
 
+@pytest.mark.slow
 def test_disconnects_and_timeouts_cost_time_linear_in_the_reads(monkeypatch: pytest.MonkeyPatch) -> None:
     async def scenario(host: SimHost, node: Node) -> None:
         clients = [SimClient(node) for _ in range(200)]

@@ -79,6 +79,7 @@ async def listed_alarms(cluster: ClusterRig, name: str) -> object:
     return await cluster.client(name).request(Method.ALARM_LIST, [])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_leader", [False, True])
 def test_one_member_with_a_full_disk_is_named_and_does_not_block_writes(is_leader: bool) -> None:
     """S16: the others have space and are a quorum. The full member gets the missing entries when it has space again."""

@@ -401,6 +401,7 @@ def test_large_revisions_come_in_fragments_if_asked(monkeypatch: pytest.MonkeyPa
     play(scenario)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(5))
 def test_random_watches_match_the_applied_events(seed: int) -> None:
     """Every watch gets exactly the matching events from its start revision on, however slowly the client reads."""

@@ -206,6 +206,7 @@ async def hand_over(cluster, leader, follower):
         await client.move_leader(cluster.members[follower].member_id)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("fault", [kill_leader, silence_leader, stop_leader, reset_links, hand_over])
 def test_a_wait_at_a_follower_resumes(fault):
     async def scenario(cluster):
@@ -411,6 +412,7 @@ async def test_the_waits_for_a_queue_are_one_watch_and_beyond_the_limit_a_worker
 # -- members of 2.0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("old", ["member", "leader"])
 def test_with_an_old_member_a_worker_names_the_step_and_an_update_goes_on(monkeypatch, caplog, old):
     async def scenario(cluster):

@@ -81,6 +81,7 @@ async def test_an_id_is_taken_in_every_state_of_its_item_and_free_afterwards(cli
     assert (await queue.get(), await keys(client)) == (b"2", [])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("item_id", [None, "a", OLD, "ü/ ~coord-queue", "x" * 256])
 @pytest.mark.parametrize("state", ["waiting", "delayed", "retried", "handed back", "retried and lost"])
 def test_an_item_is_removed_by_its_id_and_leaves_no_key(monkeypatch, item_id, state):
@@ -208,6 +209,7 @@ async def test_an_item_that_2_0_puts_back_has_its_id_again_and_leaves_a_newer_on
     assert (await queue.get(), await queue.put(b"", id="a")) == (b"first", False)
 
 
+@pytest.mark.slow
 @on_a_node
 async def test_items_are_listed_if_a_transaction_has_room_for_fewer_reads(client, monkeypatch):
     monkeypatch.setattr(listing, "_GETS_MAX", 1_000)
@@ -271,6 +273,7 @@ async def test_an_id_costs_the_same_beside_many_delayed_items(cluster, nursery, 
         assert not tables.open
 
 
+@pytest.mark.slow
 @on(1)
 async def test_a_role_without_the_names_works_like_a_worker_of_2_0(cluster, nursery):
     own = ["q/records/", "q/held/item-", "q/held/owner-", "q/held/record-", "q/set-aside/"]

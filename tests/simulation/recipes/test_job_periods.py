@@ -150,6 +150,7 @@ async def test_a_host_that_is_ahead_does_not_move_the_bound(client, session, dat
     await run_periods(dates, session, 5)
 
 
+@pytest.mark.slow
 @with_dates
 async def test_marks_stay_few_while_a_host_is_one_period_ahead(client, session, dates):
     for _ in range(8):

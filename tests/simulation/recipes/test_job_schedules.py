@@ -119,6 +119,7 @@ async def test_callers_follow_the_zone_of_the_first_one_through_a_change_of_the_
     assert job.ran == ["26 02:00", "27 02:00", "28 01:00", "29 01:00"]
 
 
+@pytest.mark.slow
 @with_a_job
 async def test_a_zone_that_nobody_has_named_gets_a_warning_on_a_host_with_other_offsets(job):
     warning = f"uses the time zone UTC of the host that first ran it, but this host is in {ATHENS}"
@@ -238,6 +239,7 @@ async def test_old_and_new_crontabs_run_once_a_day_through_a_deploy_and_its_roll
     assert job.ran == ["01 03:00", "02 03:00", "03 03:00", "04 04:00", "05 03:00"]
 
 
+@pytest.mark.slow
 @with_a_job
 async def test_supervisors_that_are_half_a_period_apart_run_once_in_each(job):
     moments = [f"1 {hour}:{minute}" for hour in (2, 3, 4) for minute in ("00", "30")]

@@ -150,6 +150,7 @@ class Dates:
         return await session.once("job", succeed, every=60, **options)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("at_most_once", [False, True])
 @pytest.mark.parametrize("wrong_by_s", [60, -60])
 @pytest.mark.parametrize("on_leader", [True, False])

@@ -153,6 +153,7 @@ def test_a_second_restore_has_its_own_time(monkeypatch):
     play(scenario)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("ahead_s", [YEAR_S, -YEAR_S])
 def test_the_clock_of_the_command_does_not_count(monkeypatch, ahead_s):
     async def scenario(site):

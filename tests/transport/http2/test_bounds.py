@@ -138,6 +138,7 @@ def test_messages_that_never_end_do_not_fill_the_memory() -> None:
     assert called(server.receive(call_frame(stream + 4)))
 
 
+@pytest.mark.slow
 def test_an_incomplete_message_is_dropped_with_its_stream() -> None:
     server = greeted(Http2Server())
     data = prefixed(b"question") + prefixed(bytes(100_000))[:16_000]

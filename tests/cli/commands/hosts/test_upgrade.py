@@ -240,6 +240,7 @@ FINDINGS: list[tuple[str, Callable[[FakeCluster], object], str]] = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("flags", "add_problem", "finding"), FINDINGS, ids=[finding[:24] for _, _, finding in FINDINGS]
 )
@@ -351,6 +352,7 @@ def test_a_refusal_shows_the_nodes_reason(fake: FakeCluster, monkeypatch: pytest
     assert stderr.endswith(f"\nError: {why}\n'coord upgrade status' shows what each member is waiting for\n")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("current", "known", "named", "rises"),
     [

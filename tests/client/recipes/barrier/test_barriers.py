@@ -241,6 +241,7 @@ def test_losing_the_session_while_waiting_to_enter_raises() -> None:
     run_scenario(scenario)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("steps", range(1, 40))
 def test_cancelling_at_any_step_leaves_nothing(steps: int) -> None:
     async def scenario(node: MachineNode, network: Network, opened: list[Client]) -> None:

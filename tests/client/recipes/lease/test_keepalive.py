@@ -76,6 +76,7 @@ def lives(node: MachineNode, work: Callable[[Client], Any]) -> None:
     run(test)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("corrupt", [*SPOILED.values(), None], ids=[*SPOILED, "a header that is none"])
 def test_the_session_survives_a_malformed_answer(corrupt: Callable[[Any], Any] | None) -> None:
     node = CorruptingNode(corrupt or str)

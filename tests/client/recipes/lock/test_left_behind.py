@@ -181,6 +181,7 @@ def acquired(lock):
         held.release()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("wrap", [lambda lock: lock, wrapped, acquired])
 def test_a_task_that_nothing_refers_to_keeps_its_plain_block_until_its_loop_is_closed(listener, client, wrap):
     async def hold():
@@ -300,6 +301,7 @@ def test_the_generator_of_a_failed_task_frees_a_lock_of_the_blocking_client(list
     assert client.counters.locks_acquired == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["lock", "single try", "session's lock", "lead", "register", "client"])
 def test_the_generator_of_a_failed_task_frees_what_the_async_client_holds(listener, kind):
     async def with_own_client():

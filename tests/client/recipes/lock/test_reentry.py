@@ -23,6 +23,7 @@ RIVALS = list(product(KINDS, repeat=2))
 sources = pytest.mark.parametrize("is_session", [False, True], ids=["client", "session"])
 
 
+@pytest.mark.slow
 @sources
 @pytest.mark.parametrize(("outer", "inner"), RIVALS)
 @pytest.mark.parametrize("reentrant", [False, True])

@@ -173,6 +173,7 @@ def test_an_item_that_cannot_be_taken_is_not_skipped() -> None:
     run_scenario(scenario)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("steps", range(1, 30))
 def test_a_cancelled_get_has_taken_nothing_or_returns_it(steps: int) -> None:
     async def scenario(node: MachineNode, network: Network, opened: list[Client]) -> None:

@@ -123,6 +123,7 @@ def test_a_run_that_passes_its_limit_fails_and_is_tried_again(set_date):
     run_scenario(scenario)
 
 
+@pytest.mark.slow
 def test_work_is_logged_if_it_lasts_much_longer_than_before(caplog):
     async def scenario(node, network, opened):
         for seconds in (b"59", b"100", b"199", b"900"):
@@ -140,6 +141,7 @@ def test_work_is_logged_if_it_lasts_much_longer_than_before(caplog):
         assert lasted == pytest.approx(seconds, abs=1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("grace", "time_limit", "attempts"),
     [(2, None, [1] * 6 + [2]), (0, None, [1] * 9), (2, 1000, [1] * 9)],
@@ -171,6 +173,7 @@ def test_an_item_that_outlasts_stop_after_stop_is_set_aside(grace, time_limit, a
 # -- pauses
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("kind", "expected"),
     [("queue", [0, 5, 20, 60]), ("partitions", [1, 2, 4, 8, 16, 30]), ("job", [1, 3, 5, 9, 17, 33])],
@@ -263,6 +266,7 @@ def test_an_item_that_is_handed_back_after_crashes_is_free_at_once_and_waits_aft
     run_scenario(scenario)
 
 
+@pytest.mark.slow
 def test_supervisors_that_try_a_job_in_turn_share_its_pause(set_date):
     async def scenario(node, network, opened):
         set_date(MIDNIGHT)
@@ -323,6 +327,7 @@ def caused_by(cause=None):
     return error
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("error", "expected"),
     [
@@ -440,6 +445,7 @@ async def fails(client, run):
     raise OSError
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_expired", [True, False])
 @pytest.mark.parametrize(
     ("before", "after", "time_limit", "is_recorded"),

@@ -142,6 +142,7 @@ def test_the_first_of_the_later_ends_counts_and_a_search_without_time_claims_non
     staged(scene)
 
 
+@pytest.mark.slow
 def test_a_long_list_is_cut_but_has_all_who_were_there_at_until():
     async def scene(stage):
         keys = [await stage.join("a/read") for _ in range(PERIODS_SHOWN + 1)]
