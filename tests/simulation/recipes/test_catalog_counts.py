@@ -80,7 +80,7 @@ def test_one_range_counts_a_short_queue_as_the_transaction_counts_a_long_one():
                 for name in rng.sample(names, number + 1):
                     await client.put(prefix + name, b"", lease=lease if rng.random() < 0.2 else 0)
                 short, methods = await counted(client, prefix)
-                assert set(methods) <= {Method.RANGE, Method.HISTORY}
+                assert set(methods) <= {Method.RANGE, Method.HISTORY, Method.NEWEST_WRITES}
                 assert methods.count(Method.RANGE) in (1, 3), "an old id takes a look at the markers"
                 await client.put_many({prefix + b"~%d" % filler: b"" for filler in range(30 - number)})
                 long, methods = await counted(client, prefix)

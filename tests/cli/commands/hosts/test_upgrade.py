@@ -14,7 +14,7 @@ from coord import __version__
 from coord.cli.commands.hosts.upgrade import command as upgrade
 from coord.cli.commands.hosts.upgrade import members as survey
 from coord.cli.commands.hosts.upgrade.command import check_config_file
-from coord.errors import ApiError, FailedPrecondition, OutcomeUnknown, no_leader
+from coord.errors import ApiError, FailedPrecondition, OutcomeUnknown, Unimplemented, no_leader
 from coord.protocol.features import NEWEST, OLDEST_PEER
 from coord.protocol.ops import Method
 from simulators.nodes.upgrades.versions import invented_version
@@ -62,6 +62,8 @@ class Member(FakeNode):
             return [self.hashed, self.compacted_at, arguments[0]]
         if method == Method.MEMBER_LIST and arguments == [True] and not self.leader_id:
             raise no_leader()
+        if method == Method.KEY_STATUS:
+            raise Unimplemented("coord: this member has no host key")
         if method == Method.CLUSTER_VERSION:
             return self.change_version(arguments[0])
         return FakeNode.ask(self, method, arguments)
@@ -375,7 +377,6 @@ def test_finish_names_the_old_members_and_announces_only_what_happens(
     rises: bool,
 ) -> None:
     """The leader, n1, sets the newest version that it knows itself."""
-    monkeypatch.setattr("coord.hosts.setup.keys.requires_keys", lambda client: True)
     for node, knows in zip(fake.nodes.values(), known, strict=True):
         node.versions = [current, knows, current, -1]
         node.release = f"0.{knows}.1"
