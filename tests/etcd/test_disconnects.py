@@ -103,6 +103,7 @@ def test_a_snapshot_waits_for_its_reader_and_goes_on_at_once() -> None:
     play(scenario)
 
 
+@pytest.mark.slow
 @on_reset_and_hang_up
 def test_a_disconnect_ends_etcd_snapshots(leave: Leave) -> None:
     async def scenario(host: SimHost, node: Node) -> None:

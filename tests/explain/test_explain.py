@@ -307,6 +307,7 @@ def test_locks_that_a_mass_expiry_does_not_name_are_counted_and_noted() -> None:
     assert "more locks than its log line lists" in explainer.unseen[0]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("wrong", [None, "x\n", -1, 1e308, 10**30, float("nan"), True, [[1], "a"], {"a": 1}])
 def test_fields_of_wrong_types_do_no_harm(wrong: object) -> None:
     fields = dict.fromkeys({name for spec in CATALOGUE.values() for name in spec.fields} | {"term", "seq"}, wrong)

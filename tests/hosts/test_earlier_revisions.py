@@ -79,6 +79,7 @@ def test_a_scheduled_backup_counts_by_its_name(backup: Path, capfd: pytest.Captu
     assert "restore again" not in said
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("place", ["host/old", "host/data/left/1", "old"])
 def test_the_lineage_of_old_data_counts(backup: Path, tmp_path: Path, place: str) -> None:
     data = tmp_path / "host" / "data"

@@ -53,6 +53,7 @@ async def with_huge_roles(node: Node) -> tuple[SimClient, SimClient]:
     return root, await user(node, "ann")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", REQUESTS)
 def test_roles_are_merged_in_slices(kind: str, monkeypatch: pytest.MonkeyPatch) -> None:
     async def scenario(_: SimHost, node: Node) -> None:

@@ -60,6 +60,7 @@ def test_idle_members_wake_for_heartbeats_and_raft_loses_no_tick() -> None:
     play_on_cluster(scenario)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("phase_s", [0.0, 0.03, 0.07])
 def test_a_write_ends_the_sleep_so_the_lazy_follower_gets_it_within_ticks(phase_s: float) -> None:
     async def scenario(cluster: ClusterRig) -> None:

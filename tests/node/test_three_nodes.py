@@ -146,6 +146,7 @@ def test_writes_under_changes_of_leader_are_applied_once_or_unknown() -> None:
     play_on_cluster(scenario)
 
 
+@pytest.mark.slow
 def test_all_members_lose_power_at_once() -> None:
     async def scenario(cluster: ClusterRig) -> None:
         leader = await cluster.leader()
@@ -360,6 +361,7 @@ def test_a_stopping_leader_that_all_followers_decline_asks_once_per_heartbeat() 
     play_on_cluster(scenario)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("decliners", [0, 1])
 @pytest.mark.parametrize("is_transferring", [False, True])
 def test_a_stopping_leader_does_not_pause_while_a_follower_can_take_over(decliners: int, is_transferring: bool) -> None:

@@ -53,6 +53,7 @@ def test_an_acknowledgement_leaves_before_anything_else_is_done(monkeypatch: pyt
     assert not any(is_unsent for _, is_unsent in at_the_end_of_writes(monkeypatch, is_slow=is_slow, is_watched=False))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_watched", [False, True])
 def test_a_follower_applies_after_its_write_unless_somebody_waits(
     monkeypatch: pytest.MonkeyPatch, is_watched: bool

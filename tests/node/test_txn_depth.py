@@ -131,6 +131,7 @@ def test_a_node_serves_a_txn_of_maximum_depth_and_refuses_a_deeper_one() -> None
     play(scenario, SimHost(1, SimSettings(options={"max_txn_ops": MANY_OPS})))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("head", HEADS, ids=bytes.hex)
 @pytest.mark.parametrize("levels", [CBOR_DEPTH_MAX, 10 * CBOR_DEPTH_MAX, FRAME_BYTES_MAX])
 def test_depth_bombs_are_refused_at_once(head: bytes, levels: int) -> None:

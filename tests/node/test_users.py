@@ -323,6 +323,7 @@ def test_guesses_count_also_if_there_is_no_capacity_to_hash_them(checked: list[s
     play(scenario, host())
 
 
+@pytest.mark.slow
 def test_thousands_of_unknown_users_cost_few_hashes_and_leave_no_queue_behind(checked: list[str]) -> None:
     async def scenario(machine: SimHost, node: Node) -> None:
         await secure(SimClient(node))

@@ -337,6 +337,7 @@ def test_a_malformed_snapshot_frame_gets_a_clear_error(items: Any, text: str) ->
 DECODERS = (decode_frame, decode_hello, decode_answer, decode_snapshot_frame)
 
 
+@pytest.mark.slow
 @settings(max_examples=300)
 @given(st.binary(max_size=200))
 def test_hostile_bytes_raise_only_decode_errors(data: bytes) -> None:

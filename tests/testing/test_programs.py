@@ -240,6 +240,7 @@ def test_a_paused_program_takes_no_step_and_resumes_on_the_same_links(pause_s: f
     play(scenario)
 
 
+@pytest.mark.slow
 def test_a_killed_program_runs_no_cleanup() -> None:
     async def scenario(cluster: Cluster) -> None:
         ticks: list[float] = []

@@ -97,6 +97,7 @@ async def test_it(coord_cluster):
     result.stdout.fnmatch_lines(["*TooSlowError*"])
 
 
+@pytest.mark.slow
 def test_skipping_and_failing_by_hand_work(pytester: pytest.Pytester) -> None:
     result = run(
         pytester,
@@ -168,6 +169,7 @@ async def test_it(service):
     assert "ExceptionGroup" not in result.stdout.str()
 
 
+@pytest.mark.slow
 def test_a_fixture_is_torn_down_after_a_failed_test(pytester: pytest.Pytester) -> None:
     result = run(
         pytester,

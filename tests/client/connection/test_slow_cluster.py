@@ -49,6 +49,7 @@ def node_of(network, client):
     return network.nodes[str(client._core.active.endpoint)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("endpoints", [1, 2, 3])
 @pytest.mark.parametrize("after_s", [0.1, 2.0, 3.3])
 def test_a_lock_outlasts_the_silent_loss_of_all_connections(endpoints, after_s):

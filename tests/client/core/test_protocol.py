@@ -61,6 +61,7 @@ def nested(levels: int) -> list[Any]:
     return [nested(levels - 1)] if levels else []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("largest", "beyond"),
     [

@@ -134,6 +134,7 @@ def test_interrupting_a_wait_for_a_lock_leaves_nothing() -> None:
     interrupted_everywhere(a_wait, others=1)
 
 
+@pytest.mark.slow
 def test_interrupting_a_registration_leaves_nothing() -> None:
     interrupted_everywhere(a_registration)
 

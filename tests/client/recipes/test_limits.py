@@ -369,6 +369,7 @@ def test_a_lock_of_the_client_names_the_limit_of_leases_at_its_deadline():
     play(scenario, leases=1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("limit", ["requests", "watches", "connections"])
 def test_watches_resume_at_a_limit_after_a_restart_of_their_member(limit):
     async def scenario(team):

@@ -35,6 +35,7 @@ def refuse_writes(node, error, seconds):
     node.guarded = refusing
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("recipe", RECIPES, ids=str)
 @pytest.mark.parametrize("make_error", [no_space, too_many_requests, request_timed_out])
 def test_a_wait_outlasts_an_outage_of_writes_and_says_so_once(recipe, make_error, caplog):

@@ -73,6 +73,7 @@ def test_a_short_wait_ends_when_the_node_reports_a_holder(round_trip_s):
     from_afar(round_trip_s, scenario)
 
 
+@pytest.mark.slow
 @kinds
 @pytest.mark.parametrize(("round_trip_s", "wait", "least_s"), [(0.001, 0.05, 0.05), (0.08, 1, 1), (0.08, 0.05, 0.16)])
 def test_a_wait_overruns_by_little_in_an_outage(take, round_trip_s, wait, least_s):
@@ -99,6 +100,7 @@ def test_a_short_claim_sees_a_full_queue_and_then_an_empty_one():
     from_afar(0.5, scenario)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("round_trip_s", [0.001, 0.5])
 @pytest.mark.parametrize("is_resting", [False, True])
 def test_a_claim_does_not_take_a_silent_node_for_an_empty_queue(round_trip_s, is_resting):

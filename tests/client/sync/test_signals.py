@@ -104,6 +104,7 @@ WAITS = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("wait", WAITS.values(), ids=WAITS)
 def test_any_exception_of_a_handler_ends_an_endless_wait(wait: Callable[[BlockingClient], object]) -> None:
     with served() as (node, listener), coord.connect_sync(listener.endpoint) as other, other.session() as holder:

@@ -45,6 +45,7 @@ async def test_a_window_costs_two_more_requests(node, network, client):
     assert made == ["status", "add", "lease_grant", "txn", "add", "add"]
 
 
+@pytest.mark.slow
 @scenario(2)
 async def test_a_key_that_the_client_last_saw_absent_gets_no_lease_if_it_exists(node, network, client, other):
     await client.update("n", lambda _: DELETE)

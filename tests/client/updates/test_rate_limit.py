@@ -311,6 +311,7 @@ async def test_waiters_get_their_units_in_turn(network, client):
     assert await duration(partial(refusal, client, cost=10, wait=99)) == 0
 
 
+@pytest.mark.slow
 @scenario(4)
 async def test_no_waiting_client_starves(network, *clients):
     served = [0] * 4

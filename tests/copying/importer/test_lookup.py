@@ -51,6 +51,7 @@ def read(store, keys):
     return store
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(10))
 def test_each_wanted_key_that_exists_is_found_once(seed):
     random = Random(seed)

@@ -118,6 +118,7 @@ def test_the_work_for_a_large_lease_is_bounded_and_still_finds_its_lock(monkeypa
     play(scenario, host())
 
 
+@pytest.mark.slow
 def test_each_user_of_a_connection_has_its_own_line_and_a_denied_renewal_has_none() -> None:
     async def scenario(machine: SimHost, node: Node) -> None:
         root = SimClient(node)
@@ -158,6 +159,7 @@ def test_the_line_is_rate_limited_and_kept_and_is_no_entry_of_the_report() -> No
     play(scenario, host())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("end", ["client leaves", "node stops", "node is killed"])
 def test_the_listener_reports_a_closed_connection_unless_the_node_stops(end: str) -> None:
     async def scenario(cluster: ClusterRig) -> None:

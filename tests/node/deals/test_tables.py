@@ -131,6 +131,7 @@ def small_windows(monkeypatch):
 # -- the order of items
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("small_windows")
 @pytest.mark.parametrize("seed", range(25))
 def test_ready_items_that_follow_changes_agree_with_a_plain_model(leader, seed):

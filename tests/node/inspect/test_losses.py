@@ -149,6 +149,7 @@ def test_the_change_behind_a_refusal(changes, key, says, is_audited):
     assert [(kind, says in summary) for kind, summary in found] == [("access_lost", True)] * bool(says), found
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("mode", "retention", "says"),
     [

@@ -295,6 +295,7 @@ def test_sessions_that_renew_in_time_cost_no_entries() -> None:
     assert checks < 31 * 10_000
 
 
+@pytest.mark.slow
 def test_checkpoints_of_ten_thousand_leases_are_batched() -> None:
     rig = leading(ttl_s=9, count=10_000)
     rig.wait(5)

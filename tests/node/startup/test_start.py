@@ -61,6 +61,7 @@ def test_a_single_member_asks_nobody_at_its_first_start() -> None:
     assert cluster.hosts["n1"].log.of("node.state.changed")[0] == {"state": "probing", "before": "starting"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("auto_rejoin", [False, True])
 def test_the_log_names_each_state_of_a_start_once(auto_rejoin: bool) -> None:
     async def scenario(cluster: ClusterRig) -> None:

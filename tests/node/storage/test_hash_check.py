@@ -64,6 +64,7 @@ async def fill(cluster: ClusterRig, seed: int) -> None:
         await client.write(Op.PUT, [b"leased", b"", lease], number=11)
 
 
+@pytest.mark.slow
 def test_members_with_one_state_agree_and_a_restart_changes_nothing() -> None:
     async def scenario(cluster: ClusterRig) -> None:
         await cluster.joined()
@@ -192,6 +193,7 @@ def test_regular_checks_keep_their_interval_across_leaders() -> None:
     play_on_cluster(scenario, options={"hash_check_interval_s": 100.0})
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("tries", [0, 1])
 def test_after_a_compaction_a_check_begins_again_or_says_that_it_gave_up(monkeypatch, tries: int) -> None:
     monkeypatch.setattr(hash_check, "TRIES", tries)

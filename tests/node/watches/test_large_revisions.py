@@ -79,6 +79,7 @@ async def read_for(client: SlowClient, seconds: float) -> None:
         client.buffered_bytes = 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_past", [False, True], ids=["synced", "from history"])
 @pytest.mark.parametrize(("count", "size"), [(300, 1000), (15, 20_000)], ids=["many keys", "large values"])
 def test_a_large_delete_comes_as_fast_as_the_client_reads(is_past: bool, count: int, size: int) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
+import pytest
 import trio
 
 from coord.node.node import Node
@@ -111,6 +112,7 @@ def test_progress_waits_for_the_events_from_a_snapshot() -> None:
     play(scenario)
 
 
+@pytest.mark.slow
 def test_a_reused_watch_id_gets_no_events_of_the_cancelled_watch() -> None:
     """Many watches leave the index in slices, and a client may use their ids again at once."""
 

@@ -51,6 +51,7 @@ def test_a_denied_write_has_its_entry() -> None:
     play(scenario, audited())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_broken", [True, False])
 def test_the_end_of_a_lease_with_many_keys_has_its_entry(is_broken: bool) -> None:
     async def scenario(machine: SimHost, node: Node) -> None:

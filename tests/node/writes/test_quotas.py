@@ -26,6 +26,7 @@ def play(scene, size=1):
     trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0))
 
 
+@pytest.mark.slow
 def test_a_new_leader_finishes_a_count_and_other_writes_come_in_between(monkeypatch):
     monkeypatch.setattr("coord.mvcc.quotas.COUNT_KEYS", 1)
 

@@ -12,6 +12,7 @@ OF_GO = "$2a$10$XajjQvNhvvRt5GSeFk1xFeyqRrsxkhBkUiQeg0dt.wU1qD4aFDcga"
 """The hash of "allmine" by the library that etcd uses."""
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("password", "hashed"),
     [

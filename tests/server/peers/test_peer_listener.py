@@ -69,6 +69,7 @@ async def until(rig: Rig, *event: object) -> float:
     return rig.time_of(*event)
 
 
+@pytest.mark.slow
 def test_members_find_each_other_and_talk() -> None:
     async def main() -> None:
         async with members(3) as (one, two, three):

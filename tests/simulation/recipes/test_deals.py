@@ -224,6 +224,7 @@ def test_a_wait_at_a_follower_resumes(fault):
     play(scenario, founds_newest=True)
 
 
+@pytest.mark.slow
 @on(3)
 async def test_a_worker_leaves_a_member_that_is_cut_off(cluster, nursery):
     leader, *rest = await others(cluster)
@@ -237,6 +238,7 @@ async def test_a_worker_leaves_a_member_that_is_cut_off(cluster, nursery):
     assert got == [b"a"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("end", ["cancel", "kill the worker", "kill its member"])
 def test_no_item_is_dealt_to_a_wait_that_has_ended(end):
     async def scenario(cluster):

@@ -358,6 +358,7 @@ async def test_the_refusal_ends_when_the_last_such_key_is_deleted(client, sessio
         await done(client.queue("q"), session, wait=1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_marker", [True, False])
 @pytest.mark.parametrize("place", ["held/item-", "set-aside/", "records/", "held/record-", None])
 def test_a_queue_gets_its_note_only_once_it_has_no_old_item_in_any_state(monkeypatch, place, has_marker):

@@ -299,6 +299,7 @@ async def test_a_rollback_before_the_first_firing_of_a_crontab_loses_no_run(job)
     assert job.ran == ["01 03:00", "02 03:00"]
 
 
+@pytest.mark.slow
 @with_a_job
 async def test_a_rollback_between_two_distant_hours_loses_no_day_and_repeats_none(job):
     await job.supervise(["1 9:30"], NINE)
@@ -376,6 +377,7 @@ async def test_an_old_caller_without_a_zone_keeps_that_of_its_schedule(job):
     assert job.ran == ["01 03:00", "01 05:00", "02 03:00"]
 
 
+@pytest.mark.slow
 @with_a_job
 async def test_a_job_keeps_few_schedules_and_always_that_of_its_last_run(job):
     for hour in range(3, 14):
@@ -430,6 +432,7 @@ async def test_old_supervisors_leave_the_first_firing_to_the_new_ones(job):
     assert job.ran == ["01 03:00", "02 04:00"]
 
 
+@pytest.mark.slow
 @with_a_job
 async def test_after_a_rollback_a_supervisor_runs_the_firing_that_it_had_left(job):
     await job.supervise(["1 12:00"], THREE, FOUR)

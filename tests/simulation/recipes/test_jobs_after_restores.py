@@ -141,6 +141,7 @@ def test_members_that_join_know_the_time_also_through_changes_of_the_version(mon
     play(scenario)
 
 
+@pytest.mark.slow
 def test_a_second_restore_has_its_own_time(monkeypatch):
     async def scenario(site):
         payments = Payments(site, monkeypatch)

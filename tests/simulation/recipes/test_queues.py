@@ -93,6 +93,7 @@ async def test_a_stop_uses_no_attempt_and_an_error_does(client, session):
     assert await keys(client) == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_failed", [False, True])
 def test_an_item_whose_work_always_times_out_lets_the_others_pass(monkeypatch, has_failed):
     @on_a_node
@@ -347,6 +348,7 @@ async def test_other_keys_below_its_name_are_neither_counted_nor_read(client, se
     assert max(costs) < 300
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("items", "nested"), [(3, ["bulk"]), (0, ["1", "bulk"]), (120, [*map(str, range(300)), "dead"])]
 )
@@ -517,6 +519,7 @@ def on_a_small_node(scenario):
     return test
 
 
+@pytest.mark.slow
 @on_a_small_node
 async def test_the_largest_item_can_be_delayed_set_aside_and_put_back(client, session):
     queue = client.queue("q" * 100)

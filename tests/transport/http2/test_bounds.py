@@ -153,6 +153,7 @@ def test_an_incomplete_message_is_dropped_with_its_stream() -> None:
         server.data_to_send()
 
 
+@pytest.mark.slow
 def test_answers_that_nobody_reads_do_not_fill_the_memory() -> None:
     client = Client(reads=False)
     streams = [client.call(b"", end=False) for _ in range(4)]

@@ -54,6 +54,7 @@ def test_unary_calls_of_many_threads_share_a_connection() -> None:
     with_channel(use)
 
 
+@pytest.mark.slow
 def test_large_messages_both_ways() -> None:
     def use(channel: grpc.Channel, echo: Echo) -> None:
         question = b"x" * 2_000_000

@@ -92,6 +92,7 @@ def check_end(events: list[Event]) -> None:
     assert len(ends) <= 1
 
 
+@pytest.mark.slow
 @given(st.binary(max_size=300))
 def test_any_bytes_end_cleanly_or_wait_for_more(data: bytes) -> None:
     check_end(drive(Http2Server(), data))

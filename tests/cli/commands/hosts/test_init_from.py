@@ -97,6 +97,7 @@ def test_a_backup_is_restored_once_and_with_the_newest_ca(
     assert contents(HOME / "data") == before
 
 
+@pytest.mark.slow
 def test_a_backup_without_authentication_is_not_open_and_says_so(init: Callable[..., int], capsys: Capture) -> None:
     rig = Rig()
     rig.apply(encode_version(USERS.since))

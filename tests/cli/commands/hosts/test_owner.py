@@ -101,6 +101,7 @@ def test_a_restore_gives_every_file_to_the_owner(
     }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("top", [NODE_USER, 0])
 def test_a_recovery_gives_every_file_to_the_nodes_user(member: Owners, top: int) -> None:
     member.give(HOME, top)
@@ -111,6 +112,7 @@ def test_a_recovery_gives_every_file_to_the_nodes_user(member: Owners, top: int)
     assert files_of(NODE_USER) >= {"setup.json", *NODE_FILES}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("copier", [0, OTHER_USER])
 def test_a_recovery_gives_a_copied_data_directory_to_the_owner_of_dir(member: Owners, copier: int) -> None:
     member.give_all(HOME / "data", copier)
@@ -152,6 +154,7 @@ def test_a_refusal_outside_the_data_directory_is_only_a_warning(member: Owners, 
     assert files_of(0) == {"setup.json"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("flag", "user"), [(f"--dir={HOME}", NODE_USER), (f"--data-dir={HOME}/data", OTHER_USER)])
 def test_a_resume_gives_its_request_to_the_nodes_user(
     member: Owners, monkeypatch: pytest.MonkeyPatch, flag: str, user: int

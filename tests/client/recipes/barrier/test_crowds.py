@@ -192,6 +192,7 @@ def test_a_summary_without_a_round_is_removed() -> None:
     assert node.rig.keys() == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(20))
 def test_foreign_keys_among_the_parties_are_no_parties(seed: int) -> None:
     node = MachineNode()

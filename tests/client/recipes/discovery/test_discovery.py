@@ -177,6 +177,7 @@ def test_a_view_survives_a_broken_connection_and_compaction(is_compacted: bool) 
     run(test)
 
 
+@pytest.mark.slow
 def test_an_outage_only_makes_the_view_stale() -> None:
     async def test(nursery: trio.Nursery) -> None:
         network, node = one_state(nursery)

@@ -189,6 +189,7 @@ class Unprintable(Exception):
         raise Unavailable("no text")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "error", [SystemExit(3), ValueError(), MemoryError(), Unprintable()], ids=lambda e: type(e).__name__
 )

@@ -43,6 +43,7 @@ def check(stack, blocks):
     assert {block for block in running if block.needs_own_check} <= set(shown)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(40))
 def test_any_changes_in_several_contexts(seed):
     draw = random.Random(seed)

@@ -70,6 +70,7 @@ async def by_decorator(lock, entered):
     await work()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("hold", [by_async_with, by_plain_with, by_exit_stack, by_decorator])
 def test_a_block_ends_with_its_event_loop_and_spares_the_next_holder(listener, client, caplog, hold):
     shared = client.lock("a", wait=5)
@@ -123,6 +124,7 @@ def test_a_wait_ends_with_its_event_loop(listener, client, caplog):
     assert task() is None
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("hold", [by_async_with, by_plain_with])
 @pytest.mark.parametrize("reentrant", [False, True])
 def test_the_thread_that_has_closed_a_loop_gets_its_lock_at_once(client, monkeypatch, hold, reentrant):

@@ -87,6 +87,7 @@ def test_cancelling_a_session_at_every_await() -> None:
     run_scenario(scenario)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("use", USES, ids=lambda use: use.__name__)
 def test_cancelling_a_lock_at_every_await(use: Use) -> None:
     async def scenario(node: MachineNode, network: Network, opened: list[Client]) -> None:

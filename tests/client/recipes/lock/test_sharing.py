@@ -75,6 +75,7 @@ def test_an_object_is_entered_again_after_its_block(make: Make) -> None:
     a_scenario(work)
 
 
+@pytest.mark.slow
 @ownings
 def test_tasks_that_share_an_object_have_it_one_after_the_other(make: Make) -> None:
     async def work(node: MachineNode, session: Session, client: Client) -> None:

@@ -90,6 +90,7 @@ def as_grandchild(work, go, stack):
     return as_job(lambda: as_thread(work, go, stack).result(10), go, stack)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("start", [as_thread, as_subclass, as_job, as_callback, as_grandchild])
 @pytest.mark.parametrize("end", ["normal", "error", "loss", "resign", "unfenced"])
 def test_only_a_normal_end_frees_the_work(clients, start, end):

@@ -47,6 +47,7 @@ def test_a_held_lock_is_taken(make, wait, holder):
     run_scenario(scenario, 2)
 
 
+@pytest.mark.slow
 @kinds
 @pytest.mark.parametrize("has_session", [False, True])
 @pytest.mark.parametrize(("wait", "most_s"), [(0, 1.5), (0.2, 0.5), (3, 3.3)])
@@ -311,6 +312,7 @@ def test_a_waiter_in_the_line_of_a_node_asks_whether_the_node_still_answers(faul
     play(scenario, size=1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "make", [*KINDS.values(), lambda source, **options: source.semaphore("a", 2, **options)], ids=[*KINDS, "permits"]
 )

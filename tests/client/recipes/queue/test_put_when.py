@@ -72,6 +72,7 @@ def test_each_part_may_be_left_out_or_be_an_iterator():
     run_scenario(scenario)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("size", [1, 3000])
 @pytest.mark.parametrize("fences", [0, 2])
 @pytest.mark.parametrize("parts", [FIRST, {"then": FIRST["then"]}, {}])

@@ -57,6 +57,7 @@ async def put_at_once(clients, count, value=b"order", **options):
     return len(passed)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("then", THENS)
 @pytest.mark.parametrize("is_fenced", [False, True])
 def test_puts_stop_at_the_quota_and_a_worker_can_claim(then, is_fenced):

@@ -522,6 +522,7 @@ def test_a_run_is_not_recorded_late_over_what_another_has_done(other, set_date, 
 # -- stops
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("takes_signals", "error", "stops_after_s", "attempt"),
     [

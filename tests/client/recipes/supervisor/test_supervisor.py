@@ -243,6 +243,7 @@ def test_it_starts_and_stops_during_an_outage(comes_back):
     run(test)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("schedule", [{"every": "1m"}, {"cron": "* * * * *"}])
 def test_a_job_runs_once_in_each_period_at_its_start(schedule, set_date):
     async def scenario(node, network, opened):
@@ -364,6 +365,7 @@ def test_only_a_run_that_ends_within_the_grace_period_succeeds(takes_s, status, 
     run_scenario(scenario)
 
 
+@pytest.mark.slow
 def test_a_stop_as_a_run_begins_does_not_use_up_its_period(set_date):
     for turns in count():
         begun = []

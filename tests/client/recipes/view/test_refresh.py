@@ -39,6 +39,7 @@ def fail(error):
     raise error
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("namespace", ["", "team/"])
 def test_a_view_on_a_slow_member_has_each_finished_write(namespace):
     async def scenario(cluster):

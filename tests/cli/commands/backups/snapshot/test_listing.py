@@ -77,6 +77,7 @@ def test_a_folder_that_cannot_be_listed_is_not_called_empty(bucket: FakeS3, tmp_
     assert [run("snapshot", "list", *words)[0] for words in ([], [""], ["a", "b"])] == [128] * 3
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("data", [b"coord-snapshot\r\n\0\0", b"{ overwritten", b""], ids=["cut", "text", "empty"])
 @pytest.mark.parametrize("line", [*INSPECTING, *USING])
 def test_a_damaged_newest_backup_points_to_the_list(line: str, data: bytes, bucket: FakeS3, tmp_path: Path) -> None:

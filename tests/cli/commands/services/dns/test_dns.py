@@ -149,6 +149,7 @@ def test_srv_records_come_with_each_address_once_and_all_have_the_ttl():
     assert (str(soa.name), soa.ttl, soa[0].minimum) == ("coord.", 7, 7)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["A", "SRV"])
 @pytest.mark.parametrize(
     ("payload", "setting", "size"), [(None, 8192, 512), (100, 8192, 512), (4096, 8192, 4096), (4096, 1232, 1232)]
@@ -159,6 +160,7 @@ def test_a_cut_answer_fills_the_size_of_the_client_within_the_setting(kind, payl
     assert size - (16 if kind == "A" else 39) < len(response.wire) <= size
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["A", "SRV"])
 def test_a_cut_answer_has_a_stable_set_in_random_order_and_tcp_has_all(kind):
     first, second, grown = [ask(f"{name}.service.coord", kind) for name in ("big", "big", "more")]
@@ -366,6 +368,7 @@ async def test_a_change_builds_only_its_own_records_and_a_query_none(coord_clust
             assert len(built) == 3 * count
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 def test_the_records_do_not_depend_on_the_changes_that_led_to_them(seed):
     choose = random.Random(seed).choice

@@ -59,6 +59,7 @@ def test_the_file_is_replaced_and_the_command_runs_only_after_a_change(render):
     assert Path("file").stat().st_mode & 0o777 == 0o640
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("template", "flags", "why"),
     [
@@ -86,6 +87,7 @@ def test_a_failure_gets_one_sentence_and_changes_nothing(render, template, flags
     assert {path.name for path in Path().iterdir()} == {"file", "template"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("expression", "text"),
     [

@@ -94,6 +94,7 @@ def test_the_present_has_what_coord_locks_knows_and_whether_the_connection_is_op
     play(scene)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("gap", ["a silent member", "a cut list"])
 def test_nothing_is_said_of_the_connection_if_the_list_may_lack_it(gap, monkeypatch):
     async def scene(cluster):
@@ -295,6 +296,7 @@ async def ask_while(client, change, requests_before):
     return await run(client._driver, rest(step))
 
 
+@pytest.mark.slow
 def test_a_lock_that_changes_hands_during_the_search_has_one_holder_and_one_waiter():
     async def scene(cluster):
         async with cluster.client("app") as app:
