@@ -19,11 +19,11 @@ WITH_QUEUES_AND_JOBS: Final = Flag(
 HOW_TO_INCLUDE: Final = "To change queues and jobs too, add --with-queues-and-jobs. This can repeat or lose work."
 
 
-def spared(client: BlockingClient, line: Parsed, declared_until: int | None = None) -> Catalog:
+def spared(client: BlockingClient, line: Parsed, declared_until: int | None = None, *, below: bytes = b"") -> Catalog:
     """Return the queues and jobs whose keys the command must not change: none with `--with-queues-and-jobs`."""
     if line.on(WITH_QUEUES_AND_JOBS.name):
         return Catalog()
-    return for_commands.run_steps(client, catalog.read_with_notes(declared_until))
+    return for_commands.run_steps(client, catalog.read_with_notes(declared_until, below=below))
 
 
 def left_alone_lines(entries: Collection[Entry]) -> list[str]:

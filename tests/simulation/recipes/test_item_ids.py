@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging.handlers
 from contextlib import AsyncExitStack, suppress
 from functools import partial
+from unittest.mock import patch
 
 import pytest
 import trio
@@ -454,6 +455,21 @@ def test_all_readers_take_what_2_0_has_put_back_for_an_item(monkeypatch, others)
         assert not await queue.remove(OLD)
 
     scenario(monkeypatch)
+
+
+@on_a_node
+async def test_only_the_history_that_can_have_a_put_back_item_is_read(client):
+    await first_use(client)
+    await client.put_many(dict.fromkeys((b"q/0" + b"0" * 15, b"q/" + b"a" * 16), b"mine"))
+    with patch.object(old_ids, "newest_writes", wraps=old_ids.newest_writes) as read:
+        for below, reads in ((b"cfg/", 0), (b"q", 1), (b"q/a", 2)):
+            await run(client._driver, catalog.read_with_notes(below=below))
+            assert read.call_count == reads
+        read.reset_mock()
+        await client.queue("q").counts()
+    ranges = [(call.args[0].key, call.args[0].range_end) for call in read.call_args_list]
+    assert ranges
+    assert not any(start <= b"q/set-aside/" + timed_id(1_800_000_000 * 10**6) < end for start, end in ranges)
 
 
 @on_a_node

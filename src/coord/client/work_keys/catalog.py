@@ -156,11 +156,15 @@ def may_have_queue(name: bytes, user: str) -> Steps[bool]:
     return bool(beside) and not (yield from _may_use(user, beside[0], ask_once))
 
 
-def read_with_notes(declared_until: int | None = None) -> Steps[Catalog]:
-    """Read the catalog with its queues' notes. With `declared_until`, omit what was declared after that revision."""
+def read_with_notes(declared_until: int | None = None, *, below: bytes = b"") -> Steps[Catalog]:
+    """Read the catalog with its queues' notes. With `declared_until`, omit what was declared after that revision.
+
+    Each queue costs requests, so the notes are read only for the queues that can have a key with the prefix `below`.
+    """
     found = yield from _markers()
+    near = [key for key, one, _ in found if one.kind == QUEUE and _overlap(one.prefix, below)]
     # The listing has neither values nor create revisions, and a note may be written long after its marker.
-    kvs = yield from together({key: _marker(key, ask_once) for key, entry, _ in found if entry.kind == QUEUE})
+    kvs = yield from together({key: _marker(key, ask_once) for key in near})
     noted = {entry for key, entry, _ in found if (kv := kvs.get(key)) and kv.value == NO_OLD_IDS}
     put_back = yield from together({entry: find_put_back(entry.prefix) for entry in sorted(noted)})
     return Catalog(
@@ -170,6 +174,10 @@ def read_with_notes(declared_until: int | None = None) -> Steps[Catalog]:
             if declared_until is None or (kv.create_revision if (kv := kvs.get(key)) else at) <= declared_until
         }
     )
+
+
+def _overlap(prefix: bytes, other: bytes) -> bool:
+    return prefix.startswith(other) or other.startswith(prefix)
 
 
 def _may_use(user: str, key: bytes, ask: _Read) -> Steps[bool]:

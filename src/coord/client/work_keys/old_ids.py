@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from enum import Enum, auto
+from itertools import groupby
 from typing import Any, Final
 
 from attrs import define, evolve, field
@@ -33,12 +34,15 @@ from coord.protocol.queues.layout import (
     is_old_id,
     markers_of,
     takes_old_ids,
+    timed_id,
 )
 from coord.types import KeyValue
 
 _PAGE: Final = 2_000
 _ITEMS_MAX: Final = 200_000
 """A longer queue is not searched, because its program would wait too long. It gets its note once it is shorter."""
+_BEFORE_TIMED_IDS: Final = timed_id(1_700_000_000_000_000)
+"""Items have ids from the time of their put, so those ids lie in a narrow band just above this one, of 2023."""
 _OF_RECORDS: Final = (RECORDS, HELD_RECORD)
 
 
@@ -150,7 +154,9 @@ class ItemRule:
                     values += [kv.value for kv in (yield from ask_once(requests.range_(key, {}, 0))).kvs]
             self._takes_old_ids = takes_old_ids(self.prefix, values)
         if old_ids and not self._takes_old_ids:
-            self._put_back |= yield from _left_set_aside(self.prefix, min(old_ids), max(old_ids) + b"\0")
+            # One range across the ids of today's items would read the history of all that were ever set aside.
+            for _, (*ids,) in groupby(sorted(old_ids), lambda one: one < _BEFORE_TIMED_IDS):
+                self._put_back |= yield from _left_set_aside(self.prefix, ids[0], ids[-1] + b"\0")
 
     def is_item(self, kv: KeyValue) -> bool:
         """Return whether a key that was given to `learn` is an item."""

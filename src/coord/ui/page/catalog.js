@@ -4,6 +4,7 @@ import { bytes } from "../coord.js";
 import { deletes, keyList } from "./methods.js";
 import { session } from "./session.js";
 
+const BEFORE_TIMED_IDS = "60a24181e4000c0d"; // as in client/work_keys/old_ids.py
 const MARKER = "~coord-", INDEX = "once/";
 const JOB = /^(.*)\/once\/~coord-job$/s, QUEUE = /^(.*?)\/?~coord-queue$/s;
 const QUEUE_KEY = /^((records\/)?[0-9a-f]{16}$|held\/|waiting\/|set-aside\/)/;
@@ -89,7 +90,9 @@ function isOldId(id) {
 export async function idRule(name, kvs) {
   const ids = kvs.map(({ id }) => id).filter(isOldId).sort();
   if (!ids.length || (await takesOldIds(name))) return () => true;
-  const left = await leftSetAside(name, ids[0], ids.at(-1));
+  // One range across the ids of today's items would read the history of all that were ever set aside.
+  const sides = [ids.filter((id) => id < BEFORE_TIMED_IDS), ids.filter((id) => id >= BEFORE_TIMED_IDS)];
+  const left = (await Promise.all(sides.map((side) => (side.length ? leftSetAside(name, side[0], side.at(-1)) : [])))).flat();
   return ({ id, createRevision }) => !isOldId(id) || left.some((one) => one.id === id && one.revision === createRevision);
 }
 

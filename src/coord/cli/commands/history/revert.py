@@ -24,12 +24,12 @@ _USAGE: Final = 'for example: coord revert --to "10m ago" cfg/'
 
 def _plan(client: BlockingClient, line: Parsed, prefix: bytes) -> Plan:
     target = revision_of(client, line, "to")
-    known = spared(client, line)
+    known = spared(client, line, below=prefix)
     while True:
         plan = make_plan(client, prefix, target, known, is_one_key=line.on("one-key"))
         # A revert must not touch the keys of work queues and jobs. One may have been created since they were last
         # listed, so list them again, and redo the revert's plan if it would change any of their keys.
-        known = spared(client, line)
+        known = spared(client, line, below=prefix)
         if not any(map(known.owner_of, plan.changes)):
             return plan
 
