@@ -242,7 +242,8 @@ class Portal:
         # thread runs the posted functions once more after it is marked as ended. But if the call already has a result,
         # keep that: the thread may have sent a write just before it ended, and only the call's own error says so.
         if not self.is_running:
-            if not waiting.has_ended.acquire(blocking=False):
+            # An idle lock may be one of `multiprocessing`, which has another name for `blocking`.
+            if not waiting.has_ended.acquire(timeout=0):
                 raise self._closed()
             waiting.has_ended.release()
 
@@ -251,7 +252,7 @@ class Portal:
             return waiting.has_ended.acquire(timeout=POLL_S)
         with serving(self._loop):
             self._scheduler.run_once()
-        return waiting.has_ended.acquire(blocking=False)
+        return waiting.has_ended.acquire(timeout=0)
 
     def _wake(self, waiter: Any) -> None:
         if type(waiter) is _Waiter:

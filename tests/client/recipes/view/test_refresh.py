@@ -8,6 +8,8 @@ import trio
 
 import coord
 from coord.client.recipes.cache.contents import RELIST_PAUSE_S
+from coord.client.sync.portal import _Waiter
+from coord.client.sync.threads import idle_lock
 from coord.errors import ClientClosed, DeadlineExceeded, PermissionDenied, request_timed_out
 from coord.protocol.cluster_ids import restored_id
 from coord.protocol.ops import Method, Op
@@ -293,6 +295,14 @@ def test_closing_ends_a_blocking_call(closed, monkeypatch):
         assert [type(error) for error in raised] == [ClientClosed]
         with pytest.raises(ClientClosed):
             view.refresh()
+
+
+def test_the_thread_of_a_view_learns_that_its_client_has_closed_just_before_its_wait():
+    with served() as (_, listener), a_client(listener) as client:
+        client.put("a", b"")
+        portal = client._driver._portal
+    with pytest.raises(ClientClosed):
+        portal._start(_Waiter(idle_lock()), bool)
 
 
 def test_a_forked_process_refreshes_the_view_of_its_parent():
