@@ -10,7 +10,7 @@ from simulators.mutants.hunt import Mutant, Patch, SeedResult
 
 _LOCKS: Final = "coord.client.recipes."
 _ACQUISITION: Final = _LOCKS + "lock.acquisition"
-_POOL: Final = _LOCKS + "lock.pool"
+_POOL: Final = _LOCKS + "lock.session_pool"
 _REENTRY: Final = _LOCKS + "lock.reentry"
 _RUNNER: Final = "coord.client.recipes.runner"
 _REAL_NODES: Final = "real nodes"

@@ -11,7 +11,7 @@ from random import Random
 import coord
 from bench.launcher import until
 from coord.client.clock import Clock
-from coord.client.recipes.lock.pool import pool_of
+from coord.client.recipes.lock.session_pool import pool_of
 from coord.client.sync.client import BlockingClient
 from tests.client.recipes.machine_node import MachineNode
 from tests.client.threaded_fakes import Listener, listening

@@ -39,7 +39,7 @@ from coord.client.recipes.lock.acquisition import SessionAcquisition
 from coord.client.recipes.lock.contender import Contender, Terms
 from coord.client.recipes.lock.held import Held, HeldByThread, HeldOnLoop, KeyWatchers
 from coord.client.recipes.lock.lock import BlockingOwned, Lock, LockContext, Owned
-from coord.client.recipes.lock.pool import pool_of
+from coord.client.recipes.lock.session_pool import pool_of
 from coord.client.recipes.outages import PAUSE_S
 from coord.client.recipes.runner import run
 from coord.client.responses import ranges_of

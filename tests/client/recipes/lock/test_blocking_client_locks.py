@@ -50,7 +50,7 @@ def test_threads_take_turns(listener, client):
 
 @pytest.mark.parametrize("make", [lambda client: client.read_lock("a"), lambda client: client.semaphore("a", 3)])
 def test_sharers_hold_together_and_their_sessions_end(listener, client, make, monkeypatch):
-    monkeypatch.setattr("coord.client.recipes.lock.pool.IDLE_CHECK_S", 0.1)
+    monkeypatch.setattr("coord.client.recipes.lock.session_pool.IDLE_CHECK_S", 0.1)
     shared = make(client)
     together = threading.Barrier(3)
 
@@ -212,7 +212,7 @@ def test_a_wait_for_a_permit_in_this_client_ends(client):
 
 
 def test_the_first_session_stays_while_it_is_unused(client, monkeypatch):
-    monkeypatch.setattr("coord.client.recipes.lock.pool.IDLE_CHECK_S", 0.02)
+    monkeypatch.setattr("coord.client.recipes.lock.session_pool.IDLE_CHECK_S", 0.02)
     with client.lock("a") as lock:
         pass
     time.sleep(0.2)

@@ -2,8 +2,8 @@
 
 Each attempt to take a lock puts a key `name/<lease id>`, called a contender, and the oldest key owns the lock. In
 reading order: `lock.py` has the public classes, `acquisition.py` takes a lock, `contender.py` has its requests, and
-`held.py` has the lock while it is held. Only some locks need the rest: `pool.py` for those without a session of the
-program, `timeouts.py` for `wait`, `reentry.py` for a task that already holds a lock, `sharers.py` for readers and
+`held.py` has the lock while it is held. Only some locks need the rest: `session_pool.py` for those without a session of
+the program, `timeouts.py` for `wait`, `reentry.py` for a task that already holds a lock, `sharers.py` for readers and
 semaphores, and `decorator.py` for `@client.lock(...)`.
 
 This is the life of one blocking lock, `with client.lock("report") as lock:`. The *caller's thread* runs the `with`
@@ -13,7 +13,7 @@ statement. The *client's thread*, named "coord client", runs the blocking client
    `Contender` and options such as `wait` in its `Terms`.
 2. Caller's thread, `../bridge.py`: `__enter__` creates an `Entered`, which stands for an `async with` block on the
    client's thread, and blocks until that block is entered.
-3. Client's thread, `pool.py`: a `PooledAcquisition` gets a session from the `SessionPool`. The first use grants
+3. Client's thread, `session_pool.py`: a `PooledAcquisition` gets a session from the `SessionPool`. The first use grants
    its lease, which is then renewed in the background. `../lease/deadline.py` says how long the client can rely on it.
 4. Client's thread, `../lease/keys.py`: all threads of the session would share the key `report/<lease id>`, so the
    acquisition reserves that key, and waits until no other thread is using it.

@@ -1,7 +1,7 @@
 """Waits for a lock: first for the turn at the session's key, and then, with the contender, at the node.
 
 Both clients run this code on their event loop. `Acquisition` has the wait. `SessionAcquisition` uses a session of the
-program, and `PooledAcquisition` in `pool.py` one of the client's own.
+program, and `PooledAcquisition` in `session_pool.py` one of the client's own.
 """
 
 from __future__ import annotations

@@ -22,7 +22,7 @@ from coord.client.recipes.bridge import run_to_end, settle
 from coord.client.recipes.jobs.run import BlockingRun
 from coord.client.recipes.lock.held import Held, HeldByThread
 from coord.client.recipes.lock.lock import BlockingOwned, Owned
-from coord.client.recipes.lock.pool import pool_of
+from coord.client.recipes.lock.session_pool import pool_of
 from coord.client.recipes.partitions import BlockingPartition
 from coord.client.recipes.queue.claim import ATTEMPTS, RETRY_DELAYS_S
 from coord.client.recipes.queue.item import BlockingItem
